@@ -41,15 +41,20 @@ COMPILED: Final = {
     "server.pgwire": (
         "backend connection conversation extended flow frontend output row_writer rows simple statement_timer"
     ),
-    "shard": (
-        "application client consensus flushing lease log log_writer machine member pacing passes peers proposals "
-        "reader replica replies router turns weights"
-    ),
+    "shard.calls": "replies verdicts",
+    "shard.client": "client router",
+    "shard.host": "lease",
     "shard.leader": (
-        "allocation commits endings garbage inbox leader local locking locks lone_changes pending reads receipts "
-        "request_rate resolution service validation verdicts"
+        "allocation commits endings garbage inbox leader local locking lone_changes reads receipts request_rate "
+        "resolution service validation"
     ),
-    "shard.oracle": "authority client cluster_time timeline timestamps",
+    "shard.locks": "locks pending",
+    "shard.log": "consensus log",
+    "shard.oracle": "authority client cluster_time timestamps",
+    "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",
+    "shard.state": "application weights",
+    "shard.timeline": "timeline",
+    "shard.transport": "peers",
     "sql.bulk": "framing",
     "sql.catalog": "stale store tablelocks",
     "sql.execute": (

@@ -9,11 +9,11 @@ from shardforge.config import Config
 from shardforge.errors import ConsensusError, unsupported
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.host import FilesOf, Host
+from shardforge.shard.host.host import FilesOf, Host
 from shardforge.shard.leader.reads import Passes
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.layout import DataDirectory
 from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import join

@@ -17,7 +17,7 @@ from bench.cores.cluster import Cluster
 from bench.cores.loop import Timing
 from bench.cores.measurement import Metrics, medians
 from bench.scale.shapes import Shape
-from shardforge.shard.command import Commit
+from shardforge.shard.state.command import Commit
 
 ROUNDS = 5
 TURNS = 100

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from shardforge.server.peer import frames
-from shardforge.shard import wire
+from shardforge.shard.transport import wire
 
 _KEYS: Final = {"Allocate": "Draw", "Prewrite": "Mark", "OnePhaseCommit": "CommitAll"}
 """These calls keep their former names in the output, so that it can be compared between releases."""

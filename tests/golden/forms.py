@@ -22,10 +22,12 @@ from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.raft.messages import Message
 from shardforge.rpc.calls import Method
 from shardforge.server.server import CANCEL
-from shardforge.shard import client, command, wire
-from shardforge.shard.ledger import Ledger
-from shardforge.shard.oracle.horizon import ProtectedTimestamp
+from shardforge.shard.client import client
 from shardforge.shard.snapshot import transfer
+from shardforge.shard.state import command
+from shardforge.shard.state.ledger import Ledger
+from shardforge.shard.timeline.horizon import ProtectedTimestamp
+from shardforge.shard.transport import wire
 from shardforge.sql.catalog import descriptors, named_objects
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.txn.shards.shardmap import ShardRow

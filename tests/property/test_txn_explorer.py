@@ -25,16 +25,16 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.shard.command import Outcome, Prepare
-from shardforge.shard.descriptor import initial_shards
-from shardforge.shard.files import MemoryFiles
+from shardforge.shard.calls.messages import Decided
+from shardforge.shard.disk.files import MemoryFiles
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.locks import LockTable
-from shardforge.shard.leader.messages import Decided
-from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.resolution import Resolution
-from shardforge.shard.log import MemoryLog
-from shardforge.shard.replica import Replica
+from shardforge.shard.locks.locks import LockTable
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.log.log import MemoryLog
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import Outcome, Prepare
+from shardforge.shard.state.descriptor import initial_shards
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
@@ -397,14 +397,14 @@ def explore_loads(level):
 
 @pytest.mark.interpreted
 def test_a_load_over_rows_that_are_there_is_caught(monkeypatch):
-    monkeypatch.setattr("shardforge.shard.reader.ShardReader.deletions", lambda self, keys: {})
+    monkeypatch.setattr("shardforge.shard.replica.reader.ShardReader.deletions", lambda self, keys: {})
     with pytest.raises(AssertionError, match="lost update"):
         explore_loads(Isolation.READ_COMMITTED)
 
 
 def commits_take_many_commands(monkeypatch):
-    monkeypatch.setattr("shardforge.shard.weights.COMMAND_BYTES_MAX", 100)
-    monkeypatch.setattr("shardforge.shard.proposals.ENTRY_BYTES_MAX", 250)
+    monkeypatch.setattr("shardforge.shard.state.weights.COMMAND_BYTES_MAX", 100)
+    monkeypatch.setattr("shardforge.shard.replica.proposals.ENTRY_BYTES_MAX", 250)
     monkeypatch.setattr("shardforge.shard.leader.resolution.KEYS_A_STEP", 1)
     monkeypatch.setattr("shardforge.shard.leader.endings.STEP", 1)
     monkeypatch.setattr("shardforge.shard.leader.reads.INTENTS_MAX", 1)
@@ -439,7 +439,7 @@ def no_validation_of_reads(monkeypatch):
 
 def locks_exclude_nobody(monkeypatch):
     monkeypatch.setattr(LockTable, "acquire", lambda self, key, txn, strength: True)
-    monkeypatch.setattr("shardforge.shard.leader.pending.Pending.add", _add_without_exclusion)
+    monkeypatch.setattr("shardforge.shard.locks.pending.Pending.add", _add_without_exclusion)
 
 
 def _add_without_exclusion(self, commit):
@@ -460,7 +460,7 @@ def acknowledged_before_it_is_durable(monkeypatch):
     async def no_sync(_writer):
         """Leave the entries in memory."""
 
-    monkeypatch.setattr("shardforge.shard.log_writer.LogWriter.sync", no_sync)
+    monkeypatch.setattr("shardforge.shard.replica.log_writer.LogWriter.sync", no_sync)
 
 
 def commit_record_before_the_prepares(monkeypatch):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.shard.leader.locks import CONFLICTS, LockStrength, LockTable
+from shardforge.shard.locks.locks import CONFLICTS, LockStrength, LockTable
 
 STEPS = st.lists(
     st.tuples(

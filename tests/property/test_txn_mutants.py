@@ -14,8 +14,11 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.ids import INFINITY, ShardId, Timestamp, TxnId
-from shardforge.shard.application import Application
-from shardforge.shard.command import (
+from shardforge.shard.calls.verdicts import ABORTED
+from shardforge.shard.locks.locks import LockTable
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import (
     AbortRecord,
     Command,
     CommitRecord,
@@ -24,9 +27,6 @@ from shardforge.shard.command import (
     Resolve,
     record_of,
 )
-from shardforge.shard.leader.locks import LockTable
-from shardforge.shard.leader.verdicts import ABORTED
-from shardforge.shard.replica import Replica
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.commit import CommitProcess

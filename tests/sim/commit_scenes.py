@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     Allocate,
     Decide,
     Finish,

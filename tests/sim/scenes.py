@@ -26,7 +26,7 @@ from shardforge.encoding.keys import bucket_boundary, bucket_of
 from shardforge.errors import DatabaseError
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.yielding import preemptible
-from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sim.cluster import STEADY, SimNode, end_all, founding_shards
 from shardforge.sim.driver import Driver
 from shardforge.sim.network import Parcel

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.rpc.links import Links
-from shardforge.shard.leader.messages import OnePhaseCommit
+from shardforge.shard.calls.messages import OnePhaseCommit
 from shardforge.sim.run import simulate
 from shardforge.sql.session.cluster.advisory_client import ADVISORY, AdvisoryClient
 from shardforge.sql.session.cluster.advisory_table import AdvisoryTable

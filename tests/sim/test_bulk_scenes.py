@@ -14,8 +14,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
-from shardforge.shard.command import Commit, Ingest, Piece, PrepareFile
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     Close,
     Decide,
     Finish,
@@ -27,6 +26,7 @@ from shardforge.shard.leader.messages import (
     Stream,
     UndoPrewrite,
 )
+from shardforge.shard.state.command import Commit, Ingest, Piece, PrepareFile
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import encoding, jobs, sources
 from shardforge.sql.ddl.backfill import by_workers

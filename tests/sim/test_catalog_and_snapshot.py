@@ -9,7 +9,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.rpc.questions import Question
 from shardforge.server import sessions
-from shardforge.shard.leader.messages import Allocate, ReadKeys
+from shardforge.shard.calls.messages import Allocate, ReadKeys
 from shardforge.sim.run import simulate
 from shardforge.sql.catalog.sharing import readability
 from shardforge.sql.catalog.sharing.notes import RELEASE

@@ -16,13 +16,14 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import moment_of
-from shardforge.shard.command import WINDOW_ANCHOR, Window
-from shardforge.shard.oracle import timekeeper, timeline
+from shardforge.shard.oracle import timekeeper
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.cluster_time import ClusterTime
-from shardforge.shard.oracle.timeline import Timeline
-from shardforge.shard.oracle.timeline_records import timeline_in
 from shardforge.shard.oracle.timestamps import TimestampOracle
+from shardforge.shard.state.command import WINDOW_ANCHOR, Window
+from shardforge.shard.timeline import timeline
+from shardforge.shard.timeline.records import timeline_in
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sim.workloads.moments import as_time

@@ -12,21 +12,21 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.raft.state import Raft
-from shardforge.shard.application import Application
-from shardforge.shard.client import Shard
-from shardforge.shard.files import MemoryFiles
+from shardforge.shard.calls.messages import LockWaitPolicy
+from shardforge.shard.client.client import Shard
+from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.disk.split import Division
 from shardforge.shard.leader import commits, endings, locking, reclaim, validation
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.messages import LockWaitPolicy
 from shardforge.shard.leader.orphans import Orphans
-from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.service import Leaders
-from shardforge.shard.ledger import Ledger
+from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.oracle import client
-from shardforge.shard.replica import Replica
-from shardforge.shard.split import Division
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.ledger import Ledger
 from shardforge.sql.execute.constraints.referring_rows import ReferringRows
 from shardforge.sql.session.session import Session
 from shardforge.storage.memory import MemoryEngine

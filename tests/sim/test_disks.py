@@ -14,12 +14,12 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.files import MemoryFiles
-from shardforge.shard.full_disk import Room
-from shardforge.shard.host import Host
-from shardforge.shard.log import ShardLog
-from shardforge.shard.repair.online import Repair
+from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.disk.full_disk import Room
+from shardforge.shard.host.host import Host
+from shardforge.shard.log.log import ShardLog
+from shardforge.shard.replica.repair import Repair
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sim import faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.basic import WORKLOADS

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from shardforge.shard.calls.messages import Finish, ReadChanges, VersionsIn
+from shardforge.shard.calls.watch_messages import Pull
 from shardforge.shard.leader import watches
-from shardforge.shard.leader.messages import Finish, ReadChanges, VersionsIn
-from shardforge.shard.leader.watch_messages import Pull
 from shardforge.shard.leader.watches import WAKE, Watch
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.feeds import change_watcher

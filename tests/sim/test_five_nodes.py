@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from shardforge.shard.client import Shard
+from shardforge.shard.client.client import Shard
 from shardforge.sim.cluster import founding_shards
 from shardforge.sim.network import RAFT
 from tests.sim.mutation import mutated

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.command import Outcome
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.fragments import Fragments
+from shardforge.shard.state.command import Outcome
 from shardforge.sim.run import simulate
 from shardforge.txn.coordinator import Coordinator
 from tests.sim.seeds import assert_noticed

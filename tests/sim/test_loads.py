@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.locks.pending import PendingCommit
 from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import encoding
 from shardforge.sql.session.copy import bulk

@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.node.shard_leaders import ShardLeaders, _page_of
-from shardforge.shard.command import Outcome, Seal
+from shardforge.shard.state.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from tests.sim.mutation import mutated
@@ -72,7 +72,7 @@ def _applied(*_: object) -> Outcome:
     return Outcome.APPLIED
 
 
-COMMANDS = "shardforge.shard.application._APPLY"
+COMMANDS = "shardforge.shard.state.application._APPLY"
 # Each with its workload, the seed to begin with, and the violation that notices it.
 MUTANTS: dict[str, tuple[str, int, str, list[AbstractContextManager[Any]]]] = {
     "commits under way go on while it is copied": (

@@ -10,8 +10,8 @@ import pytest
 
 from shardforge.raft.messages import Message, MessageKind
 from shardforge.raft.state import Role
-from shardforge.shard.member import GroupMember
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.member import GroupMember
+from shardforge.shard.replica.replica import Replica
 from shardforge.sim import run
 from shardforge.sim.workloads.basic import WORKLOADS
 from tests.sim.scenes import Cluster, now, run_scene, until

@@ -15,7 +15,7 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import DROP
 from shardforge.node.membership.discovery import find_cluster
 from shardforge.rpc.calls import pack
-from shardforge.shard.files import MemoryFiles
+from shardforge.shard.disk.files import MemoryFiles
 from shardforge.sim.run import play
 from shardforge.sim.world import SimClock, World
 from shardforge.sql.session.cluster import system_settings

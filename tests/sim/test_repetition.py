@@ -8,8 +8,8 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
+from shardforge.shard.calls.messages import OnePhaseCommit
 from shardforge.shard.leader.leader import lost_locks
-from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.sim.driver import message
 from shardforge.sql.session.repetition import REPETITIONS_MAX
 from shardforge.txn.coordinator import Coordinator

@@ -7,7 +7,7 @@ import asyncio
 from shardforge.errors import QueryError
 from shardforge.ids import node_of_session
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.descriptor import META_START
+from shardforge.shard.state.descriptor import META_START
 from shardforge.sql.catalog.progress import CopyProgress
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.cluster.notifications import NOTIFY

@@ -13,11 +13,11 @@ from shardforge.node.agent import REPORT
 from shardforge.node.reports import Poll
 from shardforge.raft import sleep as rules
 from shardforge.raft.messages import MessageKind
-from shardforge.shard.leader.messages import Close
+from shardforge.shard.calls.messages import Close
 from shardforge.shard.leader.orphans import Orphans
-from shardforge.shard.replica import Replica
-from shardforge.shard.sleep import WAKES_A_TICK, Sleep
-from shardforge.shard.wire import decode_frame
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.replica.sleep import WAKES_A_TICK, Sleep
+from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until

@@ -11,11 +11,11 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.application import Application
-from shardforge.shard.command import Split
-from shardforge.shard.files import MemoryFiles, ShardFiles
+from shardforge.shard.disk.files import MemoryFiles, ShardFiles
+from shardforge.shard.disk.split import Division
 from shardforge.shard.leader.service import Leaders
-from shardforge.shard.split import Division
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import Split
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.storage import mvcc

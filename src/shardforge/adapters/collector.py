@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from shardforge.adapters.cycles import free_frozen_cycles
 from shardforge.scheduler.heap import resident_bytes
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.rest import in_step
+from shardforge.shard.host.rest import in_step
 
 THRESHOLDS: Final = (5_000, 2, 1 << 30)
 """By itself the collector looks at the youngest 20,000 objects at most, which takes some six milliseconds."""

@@ -30,7 +30,7 @@ from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
 from shardforge.backup.place import Place
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
-from shardforge.shard.oracle.timeline import Segment, Timeline
+from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 
 FORMAT: Final = 1

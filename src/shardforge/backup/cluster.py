@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
-from shardforge.shard.oracle.horizon import ProtectedTimestamp
-from shardforge.shard.oracle.timeline import Segment, Timeline
+from shardforge.shard.timeline.horizon import ProtectedTimestamp
+from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 

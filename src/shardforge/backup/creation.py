@@ -39,7 +39,7 @@ from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
-from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
 FILE_BYTES: Final = 32 << 20

@@ -37,8 +37,8 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError, Query
 from shardforge.ids import Timestamp
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import preemptible, run_preemptible
-from shardforge.shard.oracle.horizon import ProtectedTimestamp
-from shardforge.shard.rest import Lull
+from shardforge.shard.host.rest import Lull
+from shardforge.shard.timeline.horizon import ProtectedTimestamp
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number

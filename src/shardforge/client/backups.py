@@ -18,7 +18,7 @@ from shardforge.backup.recovery import Restored
 from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import again
 from shardforge.ids import Timestamp
-from shardforge.shard.oracle.timeline import Segment
+from shardforge.shard.timeline.timeline import Segment
 from shardforge.txn.feeds.history import Wanted
 from shardforge.v1 import database_pb2 as pb
 

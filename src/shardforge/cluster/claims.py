@@ -18,7 +18,7 @@ import msgspec
 from shardforge.cluster.goal import nodes_of, voters_of
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
-from shardforge.shard.repair.floors import Floor
+from shardforge.shard.host.floors import Floor
 
 LOT_BITS: Final = 32
 """The low bits of a claim are drawn by lot, so that two copies of one disk do not make the same claim."""

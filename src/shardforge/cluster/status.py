@@ -15,8 +15,8 @@ from shardforge.cluster.sickness import Symptom
 from shardforge.encoding.keys import without_values
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
-from shardforge.shard.descriptor import Span
 from shardforge.shard.oracle.clocks import is_far, offset_in_words
+from shardforge.shard.state.descriptor import Span
 from shardforge.storage.space import Space
 from shardforge.versions import NEWEST, ClusterVersion
 

@@ -27,9 +27,9 @@ from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.host import Host
-from shardforge.shard.replica import Replica
+from shardforge.shard.host.host import Host
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
 from shardforge.storage.layout import NodeIdentity

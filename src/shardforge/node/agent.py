@@ -27,9 +27,9 @@ from shardforge.node.reports import (
 )
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.rpc.calls import NOTHING, Calls, Method
-from shardforge.shard.bootstrap import add_shards
-from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.disk.bootstrap import add_shards
 from shardforge.shard.services import ShardServices
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory

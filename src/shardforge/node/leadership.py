@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Final
 
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard.host import Host
-from shardforge.shard.replica import Replica
+from shardforge.shard.host.host import Host
+from shardforge.shard.replica.replica import Replica
 
 ROUNDS: Final = 6
 ROUND_SECONDS: Final = 0.5

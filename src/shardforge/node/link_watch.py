@@ -21,8 +21,8 @@ from shardforge.node.reports import AddressBook
 from shardforge.node.sick_watch import SickWatch
 from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.leader.messages import Leave
-from shardforge.shard.replica import Replica
+from shardforge.shard.calls.messages import Leave
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 
 SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS

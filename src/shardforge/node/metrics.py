@@ -17,9 +17,9 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.admin import Operations
 from shardforge.node.agent import NodeAgent
 from shardforge.raft.state import Role
-from shardforge.shard.host import Host
+from shardforge.shard.host.host import Host
 from shardforge.shard.oracle.clocks import is_far
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.storage.space import Pressure
 from shardforge.telemetry.counters import Labelled
 

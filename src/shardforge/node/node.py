@@ -60,8 +60,8 @@ from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
 from shardforge.server.siblings import Siblings
 from shardforge.server.tls import Certificates
-from shardforge.shard.files import Shelf
-from shardforge.shard.host import FilesOf, Host
+from shardforge.shard.disk.files import Shelf
+from shardforge.shard.host.host import FilesOf, Host
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter

@@ -24,16 +24,16 @@ from msgspec.structs import replace
 from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp
-from shardforge.shard.bootstrap import joined_shards
-from shardforge.shard.command import WINDOW_ANCHOR, Window
-from shardforge.shard.description import described
-from shardforge.shard.descriptor import KEY_SPACE_START, ShardDescriptor
-from shardforge.shard.files import metadata_of
-from shardforge.shard.log import ShardLog
-from shardforge.shard.oracle.timeline import Timeline
-from shardforge.shard.oracle.timeline_records import timeline_in
+from shardforge.shard.disk.bootstrap import joined_shards
+from shardforge.shard.disk.files import metadata_of
+from shardforge.shard.log.log import ShardLog
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
+from shardforge.shard.state.command import WINDOW_ANCHOR, Window
+from shardforge.shard.state.description import described
+from shardforge.shard.state.descriptor import KEY_SPACE_START, ShardDescriptor
+from shardforge.shard.timeline.records import timeline_in
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.storage import process_folders
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine

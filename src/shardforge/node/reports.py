@@ -16,9 +16,9 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.meter import UNUSED, Meter
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
-from shardforge.shard.host import MANY_REPLICAS
-from shardforge.shard.replica import Replica
-from shardforge.shard.rest import LULL_SECONDS, Lull
+from shardforge.shard.host.host import MANY_REPLICAS
+from shardforge.shard.host.rest import LULL_SECONDS, Lull
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import NOBODY

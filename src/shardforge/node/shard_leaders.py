@@ -17,11 +17,11 @@ from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, A, Calls, Method, R
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
-from shardforge.shard.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
-from shardforge.shard.descriptor import ShardDescriptor
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
+from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop

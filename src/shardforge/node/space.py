@@ -13,8 +13,8 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.shard.host import Host
-from shardforge.shard.rest import Lull
+from shardforge.shard.host.host import Host
+from shardforge.shard.host.rest import Lull
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.space import Disk, Pressure, Space, logs_size
 

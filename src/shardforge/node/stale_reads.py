@@ -20,7 +20,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.shard.rest import Lull
+from shardforge.shard.host.rest import Lull
 from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.stale import StaleCatalog, defaults_of
 from shardforge.sql.session.instance import Instance

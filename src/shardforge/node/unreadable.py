@@ -8,7 +8,7 @@ from contextlib import suppress
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.ports import Clock
-from shardforge.shard.host import Host
+from shardforge.shard.host.host import Host
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 

@@ -12,7 +12,7 @@ The other modules build on these two:
     peers      the other processes, where a death counts only after the work that it requires
     retry      repeats what has failed, with pauses that grow
 
-The calls to a shard's leader name a tenure, so they are in `shard/client.py`.
+The calls to a shard's leader name a tenure, so they are in `shard/client/client.py`.
 
 Invariant: a call without an answer may have been carried out, and may yet be. So each handler bears late copies.
 """

@@ -11,11 +11,10 @@ from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.client import ShardClient
-from shardforge.shard.descriptor import META_START
-from shardforge.shard.host import Host
+from shardforge.shard.calls.messages import Allocate, Join, Leave, Location, News, Renew, Reserve
+from shardforge.shard.client.client import ShardClient
+from shardforge.shard.host.host import Host
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.messages import Allocate, Join, Leave, Location, News, Renew, Reserve
 from shardforge.shard.leader.reads import RemoteFilters, read_index_for
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM, ReclaimedLock
 from shardforge.shard.leader.service import Leaders
@@ -23,6 +22,7 @@ from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.timekeeper import Timekeeper
+from shardforge.shard.state.descriptor import META_START
 
 
 class Reclaimer(Protocol):

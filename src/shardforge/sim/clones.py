@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from shardforge.node.membership.takeover import SILENCE_SECONDS
-from shardforge.shard.repair.floors import has_reached
+from shardforge.shard.host.floors import has_reached
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.world import World
 from shardforge.versions import NEWEST

@@ -34,11 +34,11 @@ from shardforge.node.membership.takeover import Claimant
 from shardforge.node.reports import AddressBook
 from shardforge.rpc.calls import pack
 from shardforge.server.sessions import Sessions
-from shardforge.shard.descriptor import ShardDescriptor, initial_shards
-from shardforge.shard.files import MemoryFiles, Shelf
-from shardforge.shard.host import Host
-from shardforge.shard.replica import Replica
+from shardforge.shard.disk.files import MemoryFiles, Shelf
+from shardforge.shard.host.host import Host
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
+from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.sim.driver import Driver
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions

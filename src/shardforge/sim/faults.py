@@ -13,7 +13,7 @@ from shardforge.cluster.placement import Move
 from shardforge.encoding.keys import BUCKETS, bucket_boundary
 from shardforge.errors import QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.sim.ailments import AILMENTS, far
 from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.clones import Clones

@@ -13,8 +13,8 @@ from shardforge.cluster.claims import Claims
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler, refused
-from shardforge.shard import wire
-from shardforge.shard.leader import messages
+from shardforge.shard.calls import messages
+from shardforge.shard.transport import wire
 from shardforge.sim.world import World
 
 RAFT = "raft"

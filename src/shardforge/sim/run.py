@@ -20,8 +20,8 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
-from shardforge.shard.command import WINDOW_RECORD
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import WINDOW_RECORD
 from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode, end_all
 from shardforge.sim.cuts import RETURN_SECONDS, CutTrials

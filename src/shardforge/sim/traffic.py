@@ -15,7 +15,7 @@ from itertools import pairwise
 from shardforge.cluster.placement import META_VOTERS
 from shardforge.encoding.keys import colocated_boundary
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.sim.cluster import FACTOR, STEADY, SimNode, end_all
 from shardforge.sim.network import Parcel
 from shardforge.sim.run import HEAL_SECONDS, play

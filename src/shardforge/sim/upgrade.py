@@ -17,8 +17,9 @@ import msgspec
 
 from shardforge.node.agent import NodeAgent
 from shardforge.raft.messages import EntryKind
-from shardforge.shard import command, wire
-from shardforge.shard.wire import decode_frame
+from shardforge.shard.state import command
+from shardforge.shard.transport import wire
+from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sim.world import World

@@ -25,8 +25,8 @@ from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.ids import ShardId
 from shardforge.node import Founding, Node
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.files import MemoryFiles, ShardFiles, Shelf
+from shardforge.shard.disk.files import MemoryFiles, ShardFiles, Shelf
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.testing.partitions import Cuts, CuttableNetwork
 
 T = TypeVar("T")

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import each
-from shardforge.shard.client import Shard
-from shardforge.shard.command import KeyValue
+from shardforge.shard.calls.messages import NO_LOCKS, Reads
+from shardforge.shard.client.client import Shard
+from shardforge.shard.client.router import Router
 from shardforge.shard.leader.local import LOCKS_A_TURN
-from shardforge.shard.leader.messages import NO_LOCKS, Reads
-from shardforge.shard.router import Router
-from shardforge.shard.weights import COMMAND_BYTES_MAX, largest_value
+from shardforge.shard.state.command import KeyValue
+from shardforge.shard.state.weights import COMMAND_BYTES_MAX, largest_value
 from shardforge.txn.row_locks import current_shards
 
 if TYPE_CHECKING:

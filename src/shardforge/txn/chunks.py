@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.reader import ShardReader
+from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.version_scan import STEPS

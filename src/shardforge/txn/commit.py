@@ -19,9 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
-from shardforge.shard.client import ShardClient, call_all
-from shardforge.shard.leader.local import VERDICT_SECONDS, Decision, lost_locks
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     DONE,
     NO_LOCKS,
     Answer,
@@ -38,9 +36,11 @@ from shardforge.shard.leader.messages import (
     Prewritten,
     ReadKeys,
 )
-from shardforge.shard.leader.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
-from shardforge.shard.replies import tell
-from shardforge.shard.weights import fits_one_command
+from shardforge.shard.calls.replies import tell
+from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
+from shardforge.shard.client.client import ShardClient, call_all
+from shardforge.shard.leader.local import VERDICT_SECONDS, Decision, lost_locks
+from shardforge.shard.state.weights import fits_one_command
 from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import Streamed

@@ -19,8 +19,8 @@ from shardforge.encoding.keys import BUCKETS, commit_key_prefix, prefix_end
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.ports import Clock
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import PairsIn
+from shardforge.shard.calls.messages import PairsIn
+from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage import mvcc
 from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction

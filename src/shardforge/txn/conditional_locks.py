@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
-from shardforge.shard.client import Shard
+from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.local import LocalLeader
-from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 

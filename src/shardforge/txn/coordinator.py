@@ -16,20 +16,20 @@ from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.client import Shard, ShardClient, ask_all, call_all
-from shardforge.shard.command import Clear
-from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
-from shardforge.shard.files import ReadOnly
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import DONE, NO_LOCKS, Describe, Done, Finish, Order, ReadKeys
-from shardforge.shard.leader.verdicts import ABORTED, Verdict, timestamp_of
-from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.calls.messages import DONE, NO_LOCKS, Describe, Done, Finish, Order, ReadKeys
+from shardforge.shard.calls.replies import Later
+from shardforge.shard.calls.verdicts import ABORTED, Verdict, timestamp_of
+from shardforge.shard.client.client import Shard, ShardClient, ask_all, call_all
+from shardforge.shard.client.router import Router
+from shardforge.shard.disk.files import ReadOnly
 from shardforge.shard.leader.watches import Watches
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.locks.waits import LockWaits
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.oracle.timeline import Timeline
-from shardforge.shard.reader import too_old
-from shardforge.shard.replies import Later
-from shardforge.shard.router import Router
+from shardforge.shard.replica.reader import too_old
+from shardforge.shard.state.command import Clear
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.attempt import is_large
 from shardforge.txn.commit import CommitProcess

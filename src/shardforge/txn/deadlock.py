@@ -1,4 +1,4 @@
-"""The search for deadlocks that span processes. `shard.leader.waits` breaks those of one node at once.
+"""The search for deadlocks that span processes. `shard.locks.waits` breaks those of one node at once.
 
 A process searches from all waits that have lasted there for `SEARCH_SECONDS`, so a thousand waiters cost the messages
 of one. It asks each blocker's own process where that one waits, and then the process there. Its answers are from
@@ -16,7 +16,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId, incarnation_of, node_of_session
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.leader.deadlock import Edge, choose_victim, find_cycle
+from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycle
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.membership import Membership
 

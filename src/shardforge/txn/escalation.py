@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, takes_long
-from shardforge.shard.client import ask_all
-from shardforge.shard.descriptor import META_START
-from shardforge.shard.leader.key_spans import KeySpans
+from shardforge.shard.calls.messages import LockSpans
+from shardforge.shard.client.client import ask_all
 from shardforge.shard.leader.local import LOCKS_A_TURN
-from shardforge.shard.leader.messages import LockSpans
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.state.descriptor import META_START
 from shardforge.txn.conditional_locks import set_back
 from shardforge.txn.row_locks import SpanKind
 

@@ -11,13 +11,13 @@ from shardforge.config import Config
 from shardforge.config.memory import apportioned
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock, Network
-from shardforge.shard.bootstrap import Lost, joined_shards, open_shards
-from shardforge.shard.consensus import Timing
-from shardforge.shard.descriptor import initial_shards
-from shardforge.shard.files import DiskFiles, MemoryFiles, Shelf
-from shardforge.shard.host import FilesOf, Host
-from shardforge.shard.replica import Replica
-from shardforge.shard.replica_context import ReplicaOptions
+from shardforge.shard.disk.bootstrap import Lost, joined_shards, open_shards
+from shardforge.shard.disk.files import DiskFiles, MemoryFiles, Shelf
+from shardforge.shard.host.host import FilesOf, Host
+from shardforge.shard.log.consensus import Timing
+from shardforge.shard.replica.context import ReplicaOptions
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.descriptor import initial_shards
 from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.open_files import budget_of_process

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import settle
-from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import Scanned, ScanSpans
-from shardforge.shard.router import Router
+from shardforge.shard.calls.messages import Scanned, ScanSpans
+from shardforge.shard.client.client import Shard
+from shardforge.shard.client.router import Router
 from shardforge.txn.scan import CHUNK_MAX, Chunk
 
 SHARDS_MAX: Final = 16

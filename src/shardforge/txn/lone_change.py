@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
-from shardforge.shard.replies import Awaited, Reply
+from shardforge.shard.calls.messages import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
+from shardforge.shard.calls.replies import Awaited, Reply
+from shardforge.shard.client.client import Shard
 from shardforge.txn.commit import insist, unknown_outcome
 
 if TYPE_CHECKING:

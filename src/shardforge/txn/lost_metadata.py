@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from shardforge.encoding.keys import BUCKETS
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.shard.bootstrap import joined_shards
-from shardforge.shard.command import applied_of
-from shardforge.shard.description import described
-from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards, tiles
+from shardforge.shard.disk.bootstrap import joined_shards
+from shardforge.shard.state.command import applied_of
+from shardforge.shard.state.description import described
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.layout import DataDirectory, ShardMetadata

@@ -15,11 +15,11 @@ from shardforge.errors import ConsensusError, declared_dead
 from shardforge.ids import NodeId
 from shardforge.rpc.processes import ProcessCalls
 from shardforge.scheduler.waiting import Signal, Tasks, settle
-from shardforge.shard.client import UNREACHABLE_SECONDS
-from shardforge.shard.descriptor import META_START
-from shardforge.shard.leader.messages import Join, Leave, Renew
+from shardforge.shard.calls.messages import Join, Leave, Renew
+from shardforge.shard.client.client import UNREACHABLE_SECONDS
 from shardforge.shard.oracle.authority import LEASE_SECONDS
 from shardforge.shard.services import ShardServices
+from shardforge.shard.state.descriptor import META_START
 from shardforge.txn.snapshots import Snapshots
 
 RENEW_SECONDS: Final = 0.5

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
-from shardforge.shard.client import Shard, ShardClient, ask_all
-from shardforge.shard.leader.messages import ReadKeys
-from shardforge.shard.reader import LargeRowError
+from shardforge.shard.calls.messages import ReadKeys
+from shardforge.shard.client.client import Shard, ShardClient, ask_all
+from shardforge.shard.replica.reader import LargeRowError
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 

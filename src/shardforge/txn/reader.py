@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from shardforge.ids import Bounds, Timestamp
-from shardforge.shard.reader import ShardReader
+from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.chunks import chunks_of, count_spans

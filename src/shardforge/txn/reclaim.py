@@ -6,9 +6,9 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from shardforge.ids import ShardId, TxnId
-from shardforge.shard.descriptor import Span
-from shardforge.shard.leader.messages import Location, MovedError
+from shardforge.shard.calls.messages import Location, MovedError
 from shardforge.shard.leader.reclaim import ReclaimedLock
+from shardforge.shard.state.descriptor import Span
 from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 

@@ -13,8 +13,8 @@ from typing import Final
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.waiting import Signal
-from shardforge.shard.client import Shard, ShardClient
-from shardforge.shard.leader.messages import ForgetRecords
+from shardforge.shard.calls.messages import ForgetRecords
+from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.leader.orphans import pending_in
 
 SECONDS: Final = 10.0

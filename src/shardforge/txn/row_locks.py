@@ -16,12 +16,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import ended
-from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.descriptor import Span
-from shardforge.shard.leader.key_spans import KeySpans, SpanLock
-from shardforge.shard.leader.local import LOCKS_A_TURN
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     NO_LOCKS,
     Call,
     Check,
@@ -34,7 +29,12 @@ from shardforge.shard.leader.messages import (
     NextLocked,
     Unlock,
 )
-from shardforge.shard.router import Router
+from shardforge.shard.client.client import Shard, ask_all
+from shardforge.shard.client.router import Router
+from shardforge.shard.leader.local import LOCKS_A_TURN
+from shardforge.shard.locks.key_spans import KeySpans, SpanLock
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.state.descriptor import Span
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.txn.rows import HeldLock
 

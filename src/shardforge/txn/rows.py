@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.shard.leader.key_spans import KeySpans
-from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.locks.locks import LockStrength
 
 
 class Isolation(enum.Enum):

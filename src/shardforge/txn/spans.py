@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Final, cast
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
-from shardforge.shard.client import Shard
-from shardforge.shard.command import KeyValue
+from shardforge.shard.calls.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
+from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.local import INTENTS_MAX
-from shardforge.shard.leader.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
-from shardforge.shard.reader import ShardReader, overlaid
+from shardforge.shard.replica.reader import ShardReader, overlaid
+from shardforge.shard.state.command import KeyValue
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Walk

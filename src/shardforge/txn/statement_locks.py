@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Final
 
 from shardforge.scheduler.yielding import each
-from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.row_locks import Serial
 from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction

@@ -13,7 +13,7 @@ from shardforge.config import Config
 from shardforge.config.memory import apportioned
 from shardforge.ids import META_SHARD
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.txn.commit_keys import CommitKeyCollector
 from shardforge.txn.coordinator import Coordinator

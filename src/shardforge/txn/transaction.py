@@ -18,11 +18,11 @@ from shardforge.errors import DatabaseError, QueryError, TransactionError, seria
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, preemptible, yield_now, yield_point
-from shardforge.shard.descriptor import META_START
+from shardforge.shard.calls.messages import LockWaitPolicy
 from shardforge.shard.leader.local import LOCKS_A_TURN
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import LockWaitPolicy
-from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.state.descriptor import META_START
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import load

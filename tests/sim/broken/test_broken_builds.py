@@ -13,9 +13,9 @@ from shardforge.errors import QueryError
 from shardforge.node.keyring import Keyring
 from shardforge.shard.leader import endings, reads, validation, watches
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.locks import LockTable
-from shardforge.shard.leader.pending import PendingCommit
-from shardforge.shard.log import MemoryLog
+from shardforge.shard.locks.locks import LockTable
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.log.log import MemoryLog
 from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions

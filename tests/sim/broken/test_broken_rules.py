@@ -17,9 +17,9 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.errors import DatabaseError
 from shardforge.raft.state import Raft
-from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import OnePhaseCommit
-from shardforge.shard.lease import Lease
+from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.client.client import Shard
+from shardforge.shard.host.lease import Lease
 from shardforge.sim.clients import REFUSED, rows_of
 from shardforge.sim.cluster import MAX_STALENESS_MS
 from shardforge.sim.network import RAFT

@@ -9,11 +9,11 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
-from shardforge.shard.client import ANSWER_SECONDS, RemoteCall, Shard, ShardClient
+from shardforge.shard.calls.messages import Describe, Description, Finish, Found, OnePhaseCommit, ReadKeys, ScanSpans
+from shardforge.shard.client.client import ANSWER_SECONDS, RemoteCall, Shard, ShardClient
 from shardforge.shard.leader import reads
 from shardforge.shard.leader.inbox import Inbox
-from shardforge.shard.leader.messages import Describe, Description, Finish, Found, OnePhaseCommit, ReadKeys, ScanSpans
-from shardforge.shard.peers import ROOM_BYTES, Peers
+from shardforge.shard.transport.peers import ROOM_BYTES, Peers
 from shardforge.sim.network import Parcel
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, moment, play
 from tests.sim.mutation import mutated

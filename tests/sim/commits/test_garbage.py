@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.shard.leader import garbage
 from shardforge.shard.leader.resolution import Resolution
-from shardforge.shard.sweep import Sweep
+from shardforge.shard.leader.sweep import Sweep
 from shardforge.storage import mvcc
 from tests.sim.scenes import Cluster, run_scene, until
 
@@ -119,7 +119,7 @@ def test_stones_stay_until_the_shard_is_compacted(monkeypatch, row_locks):
             await replica.compactions.tick(lacks_space=True)
         await until(lambda: not versions(cluster), 5)
 
-    monkeypatch.setattr("shardforge.shard.compaction.MANY_KEYS", 100)
+    monkeypatch.setattr("shardforge.shard.replica.compaction.MANY_KEYS", 100)
     monkeypatch.setattr(garbage, "SWEEP_PAIRS", 200)
     monkeypatch.setattr(garbage, "QUEUE_MAX", 10)
     play(scene, row_locks=row_locks)

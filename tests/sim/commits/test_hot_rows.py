@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
+from shardforge.shard.calls.messages import ChangeRow, FindReceipt, OnePhaseCommit
 from shardforge.shard.leader import lone_changes, lone_waits
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.lone_changes import Draft, LoneChanges
 from shardforge.shard.leader.lone_waits import LoneWait
-from shardforge.shard.leader.messages import ChangeRow, FindReceipt, OnePhaseCommit
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.routing.changes import RoutedChange
 from shardforge.txn.deadlock import DeadlockSearch

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.shard.application import Application
 from shardforge.shard.leader import lone_changes, recovery
 from shardforge.shard.leader.lone_changes import Batch, LoneChanges
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.leader.receipts import Receipts
+from shardforge.shard.state.application import Application
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.reclaim import ReclaimedLocks
 from tests.sim.commit_scenes import Scene, assert_fails, play

@@ -8,10 +8,10 @@ from statistics import mean
 
 import pytest
 
-from shardforge.shard import pacing
-from shardforge.shard.command import Collect, Commit
-from shardforge.shard.replica import Replica
-from shardforge.shard.turns import Turns
+from shardforge.shard.replica import pacing
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.replica.turns import Turns
+from shardforge.shard.state.command import Collect, Commit
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene
 

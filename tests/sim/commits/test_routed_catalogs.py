@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.leader.messages import Allocate, ChangeRow, LockRow, ReadKeys, Renew, RunQuery
+from shardforge.shard.calls.messages import Allocate, ChangeRow, LockRow, ReadKeys, Renew, RunQuery
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.session.parked_rows import ParkedRead

@@ -12,7 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
 from shardforge.server.pgwire.backend import message
 from shardforge.server.pgwire.extended import Extended
-from shardforge.shard.leader.messages import ChangeRow, FindReceipt, LockRow, Renew
+from shardforge.shard.calls.messages import ChangeRow, FindReceipt, LockRow, Renew
 from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath import onerow

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.leader.messages import Finish, Renew, RunQuery
+from shardforge.shard.calls.messages import Finish, Renew, RunQuery
 from shardforge.sql.session.routing import confinement, queries
 from shardforge.sql.session.routing.guests import Guests
 from shardforge.txn.spans import SpanScan

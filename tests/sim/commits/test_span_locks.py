@@ -8,13 +8,13 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.shard.calls.messages import Finish, LockSpans, Prewrite, Unlock
 from shardforge.shard.leader import reclaim, recovery, span_locks
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.lone_changes import Draft
 from shardforge.shard.leader.lone_waits import LoneWait
-from shardforge.shard.leader.messages import Finish, LockSpans, Prewrite, Unlock
-from shardforge.shard.leader.pending import Pending, PendingCommit
 from shardforge.shard.leader.span_resolution import SpanResolution
+from shardforge.shard.locks.pending import Pending, PendingCommit
 from shardforge.storage import mvcc
 from shardforge.txn.row_locks import RowLocks
 from shardforge.txn.transaction import Transaction

@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.shard.calls.messages import Stream
 from shardforge.shard.leader import bulk_loads, fragments
-from shardforge.shard.leader.messages import Stream
 from shardforge.txn import escalation
 from shardforge.txn.bulk import streaming
 from tests.sim.commits.test_span_locks import INSERT, LARGE, LEADER, ROWS, leader_of, play

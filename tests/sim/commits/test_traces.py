@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.leader.messages import ChangeRow, Decide, OnePhaseCommit
+from shardforge.shard.calls.messages import ChangeRow, Decide, OnePhaseCommit
 from tests.sim.commit_scenes import Stage, moment, play
 from tests.sim.commits.trace import Trace
 from tests.sim.scenes import Held

@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.shard.calls.messages import Decide, Finish, Prewrite, Renew, Unlock
 from shardforge.shard.leader import commits, locking, reclaim, validation
-from shardforge.shard.leader.messages import Decide, Finish, Prewrite, Renew, Unlock
 from shardforge.sim.network import RAFT
 from shardforge.txn.attempt import Attempt
 from shardforge.txn.commit import CommitProcess

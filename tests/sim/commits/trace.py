@@ -18,10 +18,11 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
 from shardforge.raft.messages import EntryKind
 from shardforge.rpc.calls import unpack
-from shardforge.shard import command, wire
-from shardforge.shard.leader.messages import Allocate, Renew
+from shardforge.shard.calls.messages import Allocate, Renew
 from shardforge.shard.leader.reclaim import LOCK_RECLAIM
-from shardforge.shard.wire import decode_frame
+from shardforge.shard.state import command
+from shardforge.shard.transport import wire
+from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.session.routing import messages as routed

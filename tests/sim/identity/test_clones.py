@@ -12,7 +12,7 @@ import pytest
 from shardforge.cluster import claims
 from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.takeover import SILENCE_SECONDS, Claimant
-from shardforge.shard.repair import floors
+from shardforge.shard.host import floors
 from shardforge.sim.cluster import SimNode, founding_shards
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate

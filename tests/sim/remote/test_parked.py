@@ -11,8 +11,8 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.server.pgwire.connection import Connection
 from shardforge.server.pgwire.flow import Flow
+from shardforge.shard.calls.messages import LockRow, OnePhaseCommit, ReadKeys
 from shardforge.shard.leader.local import LocalLeader
-from shardforge.shard.leader.messages import LockRow, OnePhaseCommit, ReadKeys
 from shardforge.sql.session.parked_rows import ParkedChange
 from shardforge.sql.session.session import Session
 from tests.sim.commit_scenes import Scene, Stage, add, moment, play, read

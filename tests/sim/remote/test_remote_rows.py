@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.leader.messages import Finish, LockRow, ReadKeys
+from shardforge.shard.calls.messages import Finish, LockRow, ReadKeys
 from tests.sim.commit_scenes import Scene, Stage, add, moment, play
 from tests.sim.scenes import Held, now
 

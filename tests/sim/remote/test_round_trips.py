@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.client import Shard
+from shardforge.shard.calls.messages import LockNext, ScanSpans
+from shardforge.shard.client.client import Shard
 from shardforge.shard.leader import locking, reads
-from shardforge.shard.leader.messages import LockNext, ScanSpans
 from shardforge.txn import statement_locks
 from shardforge.txn.row_locks import RowLocks
 from tests.sim.mutation import mutated

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from shardforge.errors import StorageError
-from shardforge.shard.client import UNREACHABLE_SECONDS
+from shardforge.shard.client.client import UNREACHABLE_SECONDS
 from shardforge.shard.leader import reclaim
 from shardforge.shard.leader.recovery import recover_pending
 from tests.sim.scenes import run_scene

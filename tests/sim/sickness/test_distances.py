@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 from shardforge.raft.state import Raft
-from shardforge.shard import consensus
-from shardforge.shard.replica import Replica
-from shardforge.shard.sleep import Sleep
+from shardforge.shard.log import consensus
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.replica.sleep import Sleep
 from shardforge.sim.sickness import make_rows, writes_at
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until

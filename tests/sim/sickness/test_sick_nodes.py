@@ -15,7 +15,7 @@ from shardforge.cluster.probation import Probation
 from shardforge.node.controller.troubles import Troubles
 from shardforge.node.link_watch import LinkWatch
 from shardforge.node.sick_watch import SickWatch
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.sim.cluster import SETTINGS
 from shardforge.sim.run import simulate
 from shardforge.sim.sickness import TABLE, judge_all, judge_one, make_rows, suffering, writes_at

@@ -14,7 +14,7 @@ from shardforge.cluster.health import SILENT
 from shardforge.cluster.members import Member
 from shardforge.cluster.status import NodeStatus, ShardStatus, document
 from shardforge.raft.messages import ConfState
-from shardforge.shard.descriptor import Span
+from shardforge.shard.state.descriptor import Span
 
 FOUND: dict[str, Any] = {
     "nodes": [

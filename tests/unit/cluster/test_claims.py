@@ -9,8 +9,8 @@ from shardforge.cluster.claims import Account, Claims, awaited, claim_above, flo
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
-from shardforge.shard.detours import Detours
-from shardforge.shard.repair.floors import Floor
+from shardforge.shard.host.floors import Floor
+from shardforge.shard.transport.detours import Detours
 from tests.fabric import Fabric
 
 ME = NodeId(3)

@@ -17,7 +17,7 @@ from shardforge.node.reports import AddressBook
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import pack, unpack
-from shardforge.shard.descriptor import Span
+from shardforge.shard.state.descriptor import Span
 
 FACTOR = 3
 VOTERS = [Member(NodeId(n), f"node{n}") for n in (1, 2, 3)]

@@ -22,7 +22,7 @@ def on_calm_three(test: Callable[[Three], Awaitable[None]]) -> None:
     """Leaders change only if somebody wants that, however busy the machine is."""
     with (
         patch("tests.three_nodes.FAST", CALM),
-        patch("shardforge.shard.repair.online.SECONDS_MAX", 60.0),
+        patch("shardforge.shard.replica.repair.SECONDS_MAX", 60.0),
         patch("shardforge.shard.leader.leader.REPLACED_SECONDS", 60.0),
     ):
         on_three(test)

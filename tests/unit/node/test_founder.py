@@ -11,7 +11,7 @@ from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.node import Node
-from shardforge.shard.bootstrap import open_shards
+from shardforge.shard.disk.bootstrap import open_shards
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 
 

@@ -11,7 +11,7 @@ from shardforge.config import Config
 from shardforge.ids import ShardId
 from shardforge.node.controller.merges import ShardMerger
 from shardforge.ports import Clock
-from shardforge.shard.descriptor import ShardDescriptor, Span
+from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.txn.shards.shardmap import ShardRow
 from tests.unit.cluster.test_placement import shard, view
 

@@ -16,10 +16,10 @@ from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.node import recovery
 from shardforge.raft.messages import ConfState, EntryKind
-from shardforge.shard.command import Commit, encode
-from shardforge.shard.consensus import encode_membership, found, membership_of
-from shardforge.shard.log import MemoryLog
+from shardforge.shard.log.consensus import encode_membership, found, membership_of
+from shardforge.shard.log.log import MemoryLog
 from shardforge.shard.repair.survivor import extent_of, go_on_alone
+from shardforge.shard.state.command import Commit, encode
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine

@@ -16,7 +16,7 @@ from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.replacement import ReplicaReplacer
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import ConfState
-from shardforge.shard.descriptor import ShardDescriptor, Span
+from shardforge.shard.state.descriptor import ShardDescriptor, Span
 
 SHARD = ShardId(1)
 DESCRIPTOR = ShardDescriptor(SHARD, Span(b"a", b"b"))

@@ -12,7 +12,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Verification, Watch
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of

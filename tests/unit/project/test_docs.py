@@ -18,7 +18,7 @@ from shardforge.cluster import links, probation, sickness
 from shardforge.config import Config, entries, load
 from shardforge.config.sections import SYSTEM
 from shardforge.node import lifecycle
-from shardforge.shard import client
+from shardforge.shard.client import client
 from shardforge.shard.leader import reclaim
 from shardforge.shard.oracle import authority
 from shardforge.sql import pgdata

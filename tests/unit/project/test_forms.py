@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from shardforge.shard import wire
-from shardforge.shard.leader import messages, watch_messages
+from shardforge.shard.calls import messages, watch_messages
+from shardforge.shard.transport import wire
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of

@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from shardforge.scheduler import sliced
+from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader import garbage
-from shardforge.shard.lease import Lease
 from shardforge.sql.ddl.tables import alter_options
 from shardforge.telemetry.counters import COMPILED
 from tests import costs, mutants

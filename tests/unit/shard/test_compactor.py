@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from shardforge.adapters.clock import SystemClock
-from shardforge.shard.compaction import Compactor
+from shardforge.shard.replica.compaction import Compactor
 
 MB = 1 << 20
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from shardforge.ids import ShardId
-from shardforge.shard.bootstrap import add_shards
-from shardforge.shard.command import Applied, applied_of, encode_applied
-from shardforge.shard.descriptor import ShardDescriptor, Span
-from shardforge.shard.files import DiskFiles
+from shardforge.shard.disk.bootstrap import add_shards
+from shardforge.shard.disk.files import DiskFiles
+from shardforge.shard.state.command import Applied, applied_of, encode_applied
+from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.storage import layout, mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write

@@ -13,14 +13,14 @@ from shardforge.errors import ConsensusError
 from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.raft.messages import Message, MessageKind
-from shardforge.shard.command import Collect, Commit, Outcome
-from shardforge.shard.consensus import Timing
-from shardforge.shard.descriptor import ShardDescriptor, initial_shards
-from shardforge.shard.files import MemoryFiles
-from shardforge.shard.host import Host
-from shardforge.shard.replica import Replica
-from shardforge.shard.replica_context import ReplicaOptions
-from shardforge.shard.rest import Rest
+from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.host.host import Host
+from shardforge.shard.host.rest import Rest
+from shardforge.shard.log.consensus import Timing
+from shardforge.shard.replica.context import ReplicaOptions
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import Collect, Commit, Outcome
+from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.fabric import Fabric

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.command import (
+from shardforge.shard.state.command import (
     Clear,
     Command,
     Commit,

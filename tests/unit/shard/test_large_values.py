@@ -13,14 +13,14 @@ from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import INFINITY, Timestamp, TxnId
-from shardforge.shard.application import Application
-from shardforge.shard.command import Assemble, Command, Commit, Fragment, Miss, Outcome, applied_of, decode
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.fragments import FRAGMENT_BYTES
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.reads import version_of
-from shardforge.shard.machine import STEP_BYTES
-from shardforge.shard.weights import COMMAND_BYTES_MAX, fits_one_command
+from shardforge.shard.replica.machine import STEP_BYTES
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import Assemble, Command, Commit, Fragment, Miss, Outcome, applied_of, decode
+from shardforge.shard.state.weights import COMMAND_BYTES_MAX, fits_one_command
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine

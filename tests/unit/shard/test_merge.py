@@ -17,8 +17,9 @@ from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
 from shardforge.node.controller import shard_map
 from shardforge.node.shard_leaders import ORDER
-from shardforge.shard.application import Application
-from shardforge.shard.command import (
+from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import (
     Absorb,
     Applied,
     BeginMerge,
@@ -29,9 +30,8 @@ from shardforge.shard.command import (
     Run,
     Seal,
 )
-from shardforge.shard.description import described, is_sealed
-from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
-from shardforge.shard.files import MemoryFiles
+from shardforge.shard.state.description import described, is_sealed
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
@@ -274,7 +274,7 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
 
 
 @pytest.mark.interpreted
-@patch("shardforge.shard.client.UNREACHABLE_SECONDS", 0.05)
+@patch("shardforge.shard.client.client.UNREACHABLE_SECONDS", 0.05)
 def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path: Path) -> None:
     async def test(store: LoneStore) -> None:
         await _put(store, *((b"h\x00\x30%04d" % number, b"x") for number in range(500)))

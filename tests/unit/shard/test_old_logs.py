@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from shardforge.ids import ShardId, Timestamp, TxnId
-from shardforge.shard.application import Application
-from shardforge.shard.command import Applied, BeginMerge, Commit, Outcome, Run, applied_of
-from shardforge.shard.descriptor import ShardDescriptor, Span
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import Applied, BeginMerge, Commit, Outcome, Run, applied_of
+from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.command import CommitRecord, Outcome, Prepare, Resolve, record_of
+from shardforge.shard.calls.messages import Close
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.messages import Close
 from shardforge.shard.leader.orphans import Orphans
-from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.state.command import CommitRecord, Outcome, Prepare, Resolve, record_of
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.stores import LoneStore, open_store

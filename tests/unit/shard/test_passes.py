@@ -13,8 +13,8 @@ from typing import NamedTuple
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ports import Synced
-from shardforge.shard.command import Collect, Outcome
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import Collect, Outcome
 from tests.inline import Inline
 from tests.stores import open_store
 from tests.unit.shard.test_replica import A, B, directory, write

@@ -15,10 +15,10 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import ShardId
-from shardforge.shard.command import Ingest, Piece, encode
-from shardforge.shard.consensus import FIRST
+from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.repair.salvage import drop_torn_files
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import Ingest, Piece, encode
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.options import files_of

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from shardforge.ids import NodeId, Timestamp, TxnId
-from shardforge.shard.command import Commit, CommitRecord, Outcome
-from shardforge.shard.repair.online import Repair
+from shardforge.shard.replica.repair import Repair
+from shardforge.shard.state.command import Commit, CommitRecord, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.rocksdb.engine import RocksEngine
@@ -79,7 +79,7 @@ async def test_a_damaged_log_begins_anew_behind_the_data(group: Group):
 
 @given_by(run, 1, 2, 3)
 async def test_a_replica_whose_repair_takes_long_counts_as_damaged(group: Group, *, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("shardforge.shard.repair.online.SECONDS_MAX", 0.1)
+    monkeypatch.setattr("shardforge.shard.replica.repair.SECONDS_MAX", 0.1)
     monkeypatch.setattr(Repair, "_fetched", lambda self: asyncio.Event().wait())
     await group.write(1)
     leader = await group.leader()

@@ -22,9 +22,15 @@ from shardforge.ids import INFINITY, META_SHARD, NodeId
 from shardforge.node.reports import Reporter
 from shardforge.ports import sync_each
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.application import Application
-from shardforge.shard.bootstrap import open_shards
-from shardforge.shard.command import (
+from shardforge.shard.client.router import Router
+from shardforge.shard.disk.bootstrap import open_shards
+from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.host import reopen as reopening
+from shardforge.shard.locks.pending import Pending, PendingCommit, Phase
+from shardforge.shard.log.log import MemoryLog
+from shardforge.shard.oracle.timestamps import TimestampOracle
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import (
     AbortRecord,
     Commit,
     CommitRecord,
@@ -39,13 +45,7 @@ from shardforge.shard.command import (
     intent_at,
     record_of,
 )
-from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards, tiles
-from shardforge.shard.files import MemoryFiles
-from shardforge.shard.leader.pending import Pending, PendingCommit, Phase
-from shardforge.shard.log import MemoryLog
-from shardforge.shard.oracle.timestamps import TimestampOracle
-from shardforge.shard.repair import reopen as reopening
-from shardforge.shard.router import Router
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineError

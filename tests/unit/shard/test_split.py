@@ -16,13 +16,13 @@ from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.node.shard_leaders import CUT as CUTTING
 from shardforge.node.shard_leaders import ORDER
 from shardforge.raft.messages import ConfState
-from shardforge.shard.bootstrap import add_shards, open_shards
-from shardforge.shard.command import BeginMerge, Commit, Outcome, Split, applied_of, encode
-from shardforge.shard.consensus import FIRST, membership_of
-from shardforge.shard.description import described
-from shardforge.shard.descriptor import ShardDescriptor, Span, initial_shards
-from shardforge.shard.files import DiskFiles, MemoryFiles, Shelf
-from shardforge.shard.split import Division, division
+from shardforge.shard.disk.bootstrap import add_shards, open_shards
+from shardforge.shard.disk.files import DiskFiles, MemoryFiles, Shelf
+from shardforge.shard.disk.split import Division, division
+from shardforge.shard.log.consensus import FIRST, membership_of
+from shardforge.shard.state.command import BeginMerge, Commit, Outcome, Split, applied_of, encode
+from shardforge.shard.state.description import described
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine

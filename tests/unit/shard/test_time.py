@@ -12,8 +12,8 @@ from shardforge.cluster.members import Member
 from shardforge.cluster.status import NodeStatus, document
 from shardforge.shard.oracle.clocks import Reading, agree, is_far, offset_us, reference
 from shardforge.shard.oracle.cluster_time import base_of
-from shardforge.shard.oracle.timeline import SEGMENTS_MAX, Segment, Timeline
 from shardforge.shard.oracle.timestamps import TimestampOracle
+from shardforge.shard.timeline.timeline import SEGMENTS_MAX, Segment, Timeline
 
 SECOND = 1_000_000
 DAY = 86_400 * SECOND

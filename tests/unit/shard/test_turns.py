@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.pacing import STEP_NS, TICK_NS, next_gap_ns
-from shardforge.shard.turns import PATIENCE_NS, Turns
+from shardforge.shard.replica.pacing import STEP_NS, TICK_NS, next_gap_ns
+from shardforge.shard.replica.turns import PATIENCE_NS, Turns
 
 pytestmark = pytest.mark.interpreted
 

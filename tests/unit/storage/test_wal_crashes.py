@@ -8,8 +8,8 @@ import pytest
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import ConfState, HardState
-from shardforge.shard.command import Applied
-from shardforge.shard.consensus import LogReader
+from shardforge.shard.log.consensus import LogReader
+from shardforge.shard.state.command import Applied
 from shardforge.storage.wal.format import HEADER_SIZE, MARK_SIZE, unpack_mark
 from shardforge.storage.wal.log import RaftLog
 from tests.raft_logs import (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardforge.ids import ShardId, Timestamp, TxnId
-from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.locks.pending import PendingCommit
 from shardforge.txn.stale.closed import Closed, ClosedTimestamps, closed_now
 from tests.asynchronous import given_by
 from tests.unit.txn.test_transactions import A, on_store

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.leader import key_spans
-from shardforge.shard.leader.key_spans import KeySpans
+from shardforge.shard.locks import key_spans
+from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.sql.session.copy import bulk
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.slow import slow_after

@@ -8,8 +8,7 @@ from itertools import pairwise
 import pytest
 
 from shardforge.ids import META_SHARD
-from shardforge.shard import sweep
-from shardforge.shard.leader import garbage
+from shardforge.shard.leader import garbage, sweep
 from shardforge.storage import mvcc
 from tests.inprocess import run, running_node, session_of
 from tests.peers import until

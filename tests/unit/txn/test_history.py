@@ -12,7 +12,7 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.node import Node
-from shardforge.shard.command import Collect
+from shardforge.shard.state.command import Collect
 from shardforge.storage import mvcc
 from shardforge.txn.feeds import history
 from shardforge.txn.feeds.history import Wanted

@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from shardforge.ids import TxnId
-from shardforge.shard.leader.deadlock import Edge, choose_victim, find_cycle
-from shardforge.shard.leader.locks import LockStrength, LockTable
+from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycle
+from shardforge.shard.locks.locks import LockStrength, LockTable
 
 KS, S, NKU, FU, U = LockStrength
 A, B, C, D = (TxnId(number) for number in range(1, 5))

@@ -13,10 +13,10 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import QueryError
 from shardforge.ids import COUNTER_BITS, is_later
-from shardforge.shard.command import Outcome
-from shardforge.shard.descriptor import META_START
+from shardforge.shard.calls.messages import DECLINED, ChangeAnswer, ChangeMade
 from shardforge.shard.leader.lone_changes import CHANGE_BYTES_MAX, Draft
-from shardforge.shard.leader.messages import DECLINED, ChangeAnswer, ChangeMade
+from shardforge.shard.state.command import Outcome
+from shardforge.shard.state.descriptor import META_START
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from shardforge.ids import ShardId
-from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, tiles
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.shards.shardmap import (

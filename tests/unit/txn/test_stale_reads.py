@@ -13,9 +13,9 @@ from shardforge.ids import ShardId, Timestamp
 from shardforge.node import Node
 from shardforge.node.stale_reads import StaleReads
 from shardforge.server.follower import LEVEL, READ_ONLY, level_for
-from shardforge.shard.application import Application
-from shardforge.shard.command import Clear, Collect
 from shardforge.shard.leader.garbage import FOLLOWERS_US
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import Clear, Collect
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine

@@ -264,7 +264,7 @@ async def test_a_read_only_transaction_cannot_write(store: LoneStore):
 
 
 def test_a_large_commit_goes_in_pieces(monkeypatch):
-    monkeypatch.setattr("shardforge.shard.weights.COMMAND_BYTES_MAX", 2000)
+    monkeypatch.setattr("shardforge.shard.state.weights.COMMAND_BYTES_MAX", 2000)
 
     async def test(store: LoneStore) -> None:
         for spread in ([b"\x00"], [b"\x00", b"\x3f"]):

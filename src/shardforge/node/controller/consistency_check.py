@@ -25,8 +25,8 @@ from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.rpc.calls import NOTHING, Calls, Method, R
-from shardforge.shard.host import Host
-from shardforge.shard.replica import Replica
+from shardforge.shard.host.host import Host
+from shardforge.shard.replica.replica import Replica
 from shardforge.storage.engine import Snapshot
 from shardforge.storage.files import off_loop
 

@@ -56,8 +56,8 @@ from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import AddressBook, NodeReport
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
-from shardforge.shard.replica import Replica
-from shardforge.shard.rest import Lull
+from shardforge.shard.host.rest import Lull
+from shardforge.shard.replica.replica import Replica
 from shardforge.storage.open_files import REMEDY, no_room
 from shardforge.storage.space import Pressure
 from shardforge.txn.shards.controller_rows import ControllerRows

@@ -14,7 +14,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.node.controller.shard_map import MERGED_BYTES_MAX
 from shardforge.ports import Clock
-from shardforge.shard.rest import Lull
+from shardforge.shard.host.rest import Lull
 from shardforge.txn.shards.shardmap import sticky_of
 
 if TYPE_CHECKING:

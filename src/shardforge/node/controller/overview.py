@@ -12,7 +12,7 @@ from shardforge.cluster.usage import ShardUse, Usage
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.reports import NodeReport, ShardReport
 from shardforge.raft.messages import ConfState
-from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.state.descriptor import ShardDescriptor
 
 
 class ShardSight(NamedTuple):

@@ -21,7 +21,7 @@ from shardforge.node.reports import Drop
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.raft.confchange import ChangeKind, ConfChange
 from shardforge.rpc.calls import Calls
-from shardforge.shard.descriptor import ShardDescriptor
+from shardforge.shard.state.descriptor import ShardDescriptor
 
 REPEAT_SECONDS = 0.9
 """A step is not repeated sooner, because the report that calls for it may be older than the step."""

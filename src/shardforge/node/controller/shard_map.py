@@ -26,11 +26,11 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
 from shardforge.ports import Clock
 from shardforge.rpc.calls import A, Method, R
-from shardforge.shard.client import ShardClient
-from shardforge.shard.command import Absorb, BeginMerge, Merge, Seal
-from shardforge.shard.descriptor import ShardDescriptor, Span, tiles
-from shardforge.shard.rest import Lull
-from shardforge.shard.weights import size_of
+from shardforge.shard.client.client import ShardClient
+from shardforge.shard.host.rest import Lull
+from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Seal
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, tiles
+from shardforge.shard.state.weights import size_of
 from shardforge.storage.engine import Pair
 from shardforge.txn.shards import shardmap
 from shardforge.txn.shards.controller_rows import ControllerRows

@@ -19,7 +19,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import CUT, HALVE, SURVEY
 from shardforge.ports import Clock
-from shardforge.shard.rest import Lull
+from shardforge.shard.host.rest import Lull
 from shardforge.storage.open_files import no_room
 
 if TYPE_CHECKING:

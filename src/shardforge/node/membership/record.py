@@ -9,7 +9,7 @@ from typing import Final
 from shardforge.cluster.claims import Record
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.shard.repair.floors import Floor
+from shardforge.shard.host.floors import Floor
 from shardforge.storage.damage import DamageError
 from shardforge.storage.flat_toml import Value
 from shardforge.storage.layout import DataDirectory

@@ -37,8 +37,8 @@ from shardforge.node.membership.record import SupersededError
 from shardforge.node.membership.witness import INQUIRE, Addressed, Witness, accounts_of, is_rival, who_answers
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack, unpack
-from shardforge.shard.host import Host
-from shardforge.shard.repair.floors import renew_promise
+from shardforge.shard.host.floors import renew_promise
+from shardforge.shard.host.host import Host
 
 SILENCE_SECONDS: Final = 4.0
 """Nobody may have answered at the old address for so long. The original's lease on the roster is shorter."""

@@ -20,7 +20,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.server.grpc.execution import Caller
 from shardforge.server.grpc.requests import answer, check_superuser, read
-from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 from shardforge.v1 import database_pb2 as pb
 

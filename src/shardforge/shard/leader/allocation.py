@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
+from shardforge.shard.calls.replies import internal_error, tell
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.replies import internal_error, tell
-from shardforge.shard.turns import Turns
+from shardforge.shard.replica.turns import Turns
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader

@@ -20,15 +20,15 @@ from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile, Resolve
+from shardforge.shard.calls.messages import DONE, Done, Granted, Order, Prewrite, Stream, UndoPrewrite
 from shardforge.shard.leader.endings import STEP
-from shardforge.shard.leader.key_spans import PLACE_BYTES
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
-from shardforge.shard.leader.messages import DONE, Done, Granted, Order, Prewrite, Stream, UndoPrewrite
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
-from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.recovery import add_in_steps
-from shardforge.shard.weights import size_of
+from shardforge.shard.locks.key_spans import PLACE_BYTES
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.state.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile, Resolve
+from shardforge.shard.state.weights import size_of
 from shardforge.storage.rocksdb.waits import rate_at
 
 WAY_SECONDS: Final = 10.0

@@ -14,12 +14,7 @@ from typing import Generic, TypeVar
 
 from shardforge.errors import DatabaseError, StorageError, TransactionError
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.command import AbortRecord, Commit, CommitRecord, KeyValue, Outcome, Prepare, record_of
-from shardforge.shard.leader.allocation import Writer
-from shardforge.shard.leader.bulk_loads import is_way_clear, prewrite_large, way_cleared
-from shardforge.shard.leader.endings import announce
-from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     DONE,
     Answer,
     Decide,
@@ -34,9 +29,14 @@ from shardforge.shard.leader.messages import (
     Settle,
     TxnCall,
 )
-from shardforge.shard.leader.pending import PendingCommit, Phase
+from shardforge.shard.calls.replies import Later
+from shardforge.shard.leader.allocation import Writer
+from shardforge.shard.leader.bulk_loads import is_way_clear, prewrite_large, way_cleared
+from shardforge.shard.leader.endings import announce
+from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.validation import check_locks, check_reads, try_check_reads
-from shardforge.shard.replies import Later
+from shardforge.shard.locks.pending import PendingCommit, Phase
+from shardforge.shard.state.command import AbortRecord, Commit, CommitRecord, KeyValue, Outcome, Prepare, record_of
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 

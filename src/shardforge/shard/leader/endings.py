@@ -15,15 +15,15 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.command import Forget, KeyValue, Link, Outcome
+from shardforge.shard.calls.messages import DONE, Done, Finish, ForgetRecords, ListPending, PendingTxns
+from shardforge.shard.calls.verdicts import ABORTED, Committed, Verdict, timestamp_of, verdict_of
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
-from shardforge.shard.leader.messages import DONE, Done, Finish, ForgetRecords, ListPending, PendingTxns
-from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.span_resolution import SpanResolution
-from shardforge.shard.leader.verdicts import ABORTED, Committed, Verdict, timestamp_of, verdict_of
-from shardforge.shard.weights import size_of
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.state.command import Forget, KeyValue, Link, Outcome
+from shardforge.shard.state.weights import size_of
 
 STEP: Final = 1_000
 """One step of a large transaction's work looks at so many keys: a few milliseconds."""

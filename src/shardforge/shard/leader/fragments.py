@@ -15,8 +15,8 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from shardforge.shard.command import Assemble, Command, Fragment, Outcome, Prepare, Writing
-from shardforge.shard.proposals import Done
+from shardforge.shard.replica.proposals import Done
+from shardforge.shard.state.command import Assemble, Command, Fragment, Outcome, Prepare, Writing
 from shardforge.storage import mvcc
 
 FRAGMENT_BYTES = 1 << 20

@@ -5,7 +5,7 @@ known without looking: a queue a shard, in commit order, emptied up to the *hori
 snapshot in the cluster and, while the queue is short, the retention time. A `sweep` finds what the queue does not
 know: versions from before this node led the shard, and those that very large transactions have replaced.
 
-Where much is collected, a few entries are put off, as stepping stones (`shard/sweep.py`).
+Where much is collected, a few entries are put off, as stepping stones (`shard/leader/sweep.py`).
 The horizon follows the last timestamp. So in an idle cluster the collector allocates one when garbage has come of age.
 
 Collecting is a replicated command that names engine keys, deferred so that it rides with other commands.
@@ -28,10 +28,10 @@ from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
-from shardforge.shard.command import Collect, KeyValue
-from shardforge.shard.descriptor import Span
+from shardforge.shard.leader.sweep import STONES_US, Sweep, is_stone
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.sweep import STONES_US, Sweep, is_stone
+from shardforge.shard.state.command import Collect, KeyValue
+from shardforge.shard.state.descriptor import Span
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Outline

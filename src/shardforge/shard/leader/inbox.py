@@ -17,8 +17,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
 from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.waiting import settle
-from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     Answer,
     Call,
     LockFree,
@@ -27,9 +26,10 @@ from shardforge.shard.leader.messages import (
     ScanSpans,
     TxnCall,
 )
-from shardforge.shard.peers import Peers
-from shardforge.shard.replies import Later, internal_error
-from shardforge.shard.wire import CALLS, METHOD, MOVED, WORKING, Envelope, decode, encode
+from shardforge.shard.calls.replies import Later, internal_error
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.transport.peers import Peers
+from shardforge.shard.transport.wire import CALLS, METHOD, MOVED, WORKING, Envelope, decode, encode
 
 PATIENCE_TICKS: Final = 4
 """A caller is told `Working` after so many ticks."""

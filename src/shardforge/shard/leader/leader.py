@@ -19,24 +19,24 @@ from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.application import nothing_prepared
-from shardforge.shard.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
+from shardforge.shard.calls.messages import Describe, Location, MovedError, NextLocked
+from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
-from shardforge.shard.leader.key_spans import KeySpans
-from shardforge.shard.leader.locks import LockStrength, LockTable
 from shardforge.shard.leader.lone_changes import LoneChanges
-from shardforge.shard.leader.messages import Describe, Location, MovedError, NextLocked
 from shardforge.shard.leader.pauses import loads_paused
-from shardforge.shard.leader.pending import PendingCommit, Phase
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.leader.span_locks import HeldSpans, spans_in_way
-from shardforge.shard.lease import Lease
-from shardforge.shard.proposals import Done
-from shardforge.shard.reader import LargeRowError, ShardReader
-from shardforge.shard.replica import Replica
-from shardforge.shard.weights import largest_value
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.locks.locks import LockStrength, LockTable
+from shardforge.shard.locks.pending import PendingCommit, Phase
+from shardforge.shard.replica.proposals import Done
+from shardforge.shard.replica.reader import LargeRowError, ShardReader
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.application import nothing_prepared
+from shardforge.shard.state.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
+from shardforge.shard.state.weights import largest_value
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 

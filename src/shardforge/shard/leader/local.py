@@ -10,16 +10,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from shardforge.ids import Timestamp, TxnId
+from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.calls.verdicts import Verdict
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.locking import VERDICT_SECONDS
-from shardforge.shard.leader.locks import LockStrength
 from shardforge.shard.leader.lone_changes import Draft
-from shardforge.shard.leader.messages import OnePhaseCommit
 from shardforge.shard.leader.reads import INTENTS_MAX
-from shardforge.shard.leader.verdicts import Verdict
-from shardforge.shard.reader import ShardReader
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 

@@ -7,10 +7,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
-from shardforge.shard.leader.key_spans import KeySpans
-from shardforge.shard.leader.leader import Holder, Leader, lost_locks
-from shardforge.shard.leader.locks import CONFLICTS, LockStrength
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     DONE,
     Done,
     Granted,
@@ -22,9 +19,12 @@ from shardforge.shard.leader.messages import (
     NextLocked,
     Unlock,
 )
+from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
 from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way
-from shardforge.shard.reader import LargeRowError
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.locks.locks import CONFLICTS, LockStrength
+from shardforge.shard.replica.reader import LargeRowError
 from shardforge.storage.newest_cache import ABSENT, Entry
 
 VERDICT_SECONDS: Final = 2.0

@@ -19,12 +19,7 @@ from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.fast_paths import failures
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import DeclinedError, run_or_decline
-from shardforge.shard.command import CommitEach, KeyValue, Outcome
-from shardforge.shard.leader.allocation import Writer
-from shardforge.shard.leader.garbage import note_superseded
-from shardforge.shard.leader.locks import CONFLICTS, LockStrength
-from shardforge.shard.leader.lone_waits import LoneWait, Obstacle, has_row
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     DECLINED,
     ChangeAnswer,
     ChangeDeclined,
@@ -34,10 +29,15 @@ from shardforge.shard.leader.messages import (
     Handled,
     MovedError,
 )
-from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.calls.replies import Later
+from shardforge.shard.leader.allocation import Writer
+from shardforge.shard.leader.garbage import note_superseded
+from shardforge.shard.leader.lone_waits import LoneWait, Obstacle, has_row
 from shardforge.shard.leader.span_locks import spans_in_way
-from shardforge.shard.replies import Later
-from shardforge.shard.weights import COMMAND_BYTES_MAX, size_of
+from shardforge.shard.locks.locks import CONFLICTS, LockStrength
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.state.command import CommitEach, KeyValue, Outcome
+from shardforge.shard.state.weights import COMMAND_BYTES_MAX, size_of
 from shardforge.storage.newest_cache import Entry
 
 if TYPE_CHECKING:

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import DECLINED, ChangeDeclined
-from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.calls.messages import DECLINED, ChangeDeclined
 from shardforge.shard.leader.span_locks import SpansChangedError
-from shardforge.shard.leader.waits import lock_timeout
-from shardforge.shard.reader import LargeRowError
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.locks.waits import lock_timeout
+from shardforge.shard.replica.reader import LargeRowError
 from shardforge.storage.damage import DamageError
 
 if TYPE_CHECKING:

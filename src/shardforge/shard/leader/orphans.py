@@ -16,15 +16,15 @@ from typing import Any, Final
 from shardforge.errors import NetworkError
 from shardforge.ids import Bounds, TxnId, incarnation_of
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.client import ShardClient
-from shardforge.shard.command import WINDOW_RECORD, Collect, Outcome
-from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
+from shardforge.shard.calls.messages import ForgetRecords, ListPending, Settle
+from shardforge.shard.calls.verdicts import ABORTED, verdict_of
+from shardforge.shard.client.client import ShardClient
 from shardforge.shard.leader.endings import finish_slowly, forget_records
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.messages import ForgetRecords, ListPending, Settle
-from shardforge.shard.leader.pending import PendingCommit, Phase
 from shardforge.shard.leader.reclaim import LIVING, count_missed
-from shardforge.shard.leader.verdicts import ABORTED, verdict_of
+from shardforge.shard.locks.pending import PendingCommit, Phase
+from shardforge.shard.state.command import WINDOW_RECORD, Collect, Outcome
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Sparse
 

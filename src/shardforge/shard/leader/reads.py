@@ -26,9 +26,7 @@ from shardforge.scheduler.yielding import (
     yield_now,
     yield_point,
 )
-from shardforge.shard.command import KeyValue, intent_at
-from shardforge.shard.leader.leader import Leader, lost_locks
-from shardforge.shard.leader.messages import (
+from shardforge.shard.calls.messages import (
     DECLINED,
     Changed,
     ChangeDeclined,
@@ -55,7 +53,9 @@ from shardforge.shard.leader.messages import (
     Versions,
     VersionsIn,
 )
-from shardforge.shard.reader import LargeRowError, overlaid, too_old
+from shardforge.shard.leader.leader import Leader, lost_locks
+from shardforge.shard.replica.reader import LargeRowError, overlaid, too_old
+from shardforge.shard.state.command import KeyValue, intent_at
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline, Pair, Walk

@@ -20,15 +20,15 @@ from shardforge.ids import INFINITY, META_SHARD, NodeId, Timestamp, TxnId
 from shardforge.rpc.calls import Method
 from shardforge.rpc.retry import Backoff, retry
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible, yield_now
-from shardforge.shard.command import Miss, Outcome
+from shardforge.shard.calls.messages import Location, MovedError
 from shardforge.shard.leader.bulk_loads import back_to_streaming
-from shardforge.shard.leader.key_spans import SpanLock
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.messages import Location, MovedError
 from shardforge.shard.leader.recovery import recover_pending, recover_receipts
 from shardforge.shard.leader.span_locks import hold_spans
+from shardforge.shard.locks.key_spans import SpanLock
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.state.command import Miss, Outcome
 from shardforge.storage.damage import DamageError
 
 ANSWER_SECONDS: Final = 1.0

@@ -10,11 +10,11 @@ from shardforge.ports import Blocking
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
 from shardforge.scheduler.yielding import each, yield_now
-from shardforge.shard.command import Intent, decode_intent, file_name
-from shardforge.shard.leader.key_spans import KeySpans
-from shardforge.shard.leader.pending import Pending, PendingCommit
 from shardforge.shard.leader.receipts import Receipts
-from shardforge.shard.reader import ShardReader
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.locks.pending import Pending, PendingCommit
+from shardforge.shard.replica.reader import ShardReader
+from shardforge.shard.state.command import Intent, decode_intent, file_name
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse

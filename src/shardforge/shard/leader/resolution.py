@@ -11,10 +11,10 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from shardforge.ids import TxnId
-from shardforge.shard.command import Outcome, Resolve
+from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.pending import PendingCommit
-from shardforge.shard.leader.verdicts import Verdict, timestamp_of
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.state.command import Outcome, Resolve
 
 KEYS_A_STEP = 125
 """Applying so many takes some milliseconds: each is read, removed and written."""

@@ -12,15 +12,17 @@ from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
-from shardforge.shard.client import ShardClient
-from shardforge.shard.command import Command, Outcome
+from shardforge.shard.calls import messages
+from shardforge.shard.calls.messages import Answer, Call, Handled, Handler, MovedError, Renew, TxnCall
+from shardforge.shard.calls.replies import Later
+from shardforge.shard.client.client import ShardClient
+from shardforge.shard.host.rest import Lull
 from shardforge.shard.leader import (
     bulk_loads,
     commits,
     endings,
     locking,
     lone_changes,
-    messages,
     orphans,
     reads,
     stored,
@@ -30,16 +32,14 @@ from shardforge.shard.leader.allocation import Allocation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
-from shardforge.shard.leader.messages import Answer, Call, Handled, Handler, MovedError, Renew, TxnCall
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.shard.leader.reclaim import begin_tenure
-from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.locks.waits import LockWaits
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.replica import Replica
-from shardforge.shard.replies import Later
-from shardforge.shard.rest import Lull
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import Command, Outcome
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 

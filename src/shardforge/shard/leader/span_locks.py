@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
-from shardforge.shard.leader.key_spans import KeySpans, SpanLock
-from shardforge.shard.leader.locks import CONFLICTS, LockStrength
+from shardforge.shard.locks.key_spans import KeySpans, SpanLock
+from shardforge.shard.locks.locks import CONFLICTS, LockStrength
 from shardforge.storage.damage import DamageError
 
 if TYPE_CHECKING:

@@ -14,12 +14,12 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
-from shardforge.shard.command import Outcome, Resolve
+from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader import resolution
-from shardforge.shard.leader.key_spans import KeySpans
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.recovery import readable_intents
-from shardforge.shard.leader.verdicts import Verdict, timestamp_of
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.state.command import Outcome, Resolve
 
 
 class SpanResolution:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import run_preemptible, yield_point
-from shardforge.shard.leader.messages import Measure, Measured, Portion, ReadPortion
+from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadPortion
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, amount_of

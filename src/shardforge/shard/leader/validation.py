@@ -11,9 +11,9 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
+from shardforge.shard.calls.messages import DONE, Check, Done, Handled, Reads
 from shardforge.shard.leader.leader import Leader, lost_locks
-from shardforge.shard.leader.messages import DONE, Check, Done, Handled, Reads
-from shardforge.shard.leader.pending import PendingCommit
+from shardforge.shard.locks.pending import PendingCommit
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 

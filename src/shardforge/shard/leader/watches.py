@@ -18,11 +18,11 @@ from shardforge.ids import NodeId, Timestamp
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
+from shardforge.shard.calls.watch_messages import Pull, Pulled
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
-from shardforge.shard.leader.pending import PendingCommit
 from shardforge.shard.leader.service import Leaders
-from shardforge.shard.leader.watch_messages import Pull, Pulled
+from shardforge.shard.locks.pending import PendingCommit
 
 PAGE_HINTS = 5000
 CHECK_SECONDS: Final = 10.0

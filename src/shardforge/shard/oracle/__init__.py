@@ -1,6 +1,6 @@
 """The controller gives all timestamps, and keeps the roster of living processes.
 
-`authority` is the controller's side, with the rules of `timestamps` and `horizon`. Every process asks it through
-`client`. `timekeeper` compares the nodes' clocks, and `timeline` says which timestamp belongs to which time.
+`authority` is the controller's side, with the rules of `timestamps`. Every process asks it through `client`.
+`timekeeper` compares the nodes' clocks by the rules of `clocks`, and sets the `cluster_time`.
 Invariant: a process that has got a timestamp knows a roster that is no older than that timestamp (rule R8).
 """

@@ -19,17 +19,17 @@ from shardforge.errors import ConsensusError
 from shardforge.ids import INCARNATIONS_MAX, NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.waiting import Signal, settle
-from shardforge.shard.command import WINDOW_ANCHOR, WINDOW_RECORD, Enrol, Outcome, Window, record_of
-from shardforge.shard.host import Host
-from shardforge.shard.leader.messages import Allocate, Join, Leave, MovedError, News, Renew, Reserve
-from shardforge.shard.lease import Lease
-from shardforge.shard.ledger import Roster
+from shardforge.shard.calls.messages import Allocate, Join, Leave, MovedError, News, Renew, Reserve
+from shardforge.shard.host.host import Host
+from shardforge.shard.host.lease import Lease
 from shardforge.shard.oracle.cluster_time import JUMP_US, ClusterTime
-from shardforge.shard.oracle.horizon import Horizon, ProtectedTimestamp, horizon_of, protected_in
-from shardforge.shard.oracle.timeline import Segment, Timeline
-from shardforge.shard.oracle.timeline_records import forgetting, recording, timeline_in
 from shardforge.shard.oracle.timestamps import TimestampOracle
-from shardforge.shard.replica import Replica
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import WINDOW_ANCHOR, WINDOW_RECORD, Enrol, Outcome, Window, record_of
+from shardforge.shard.state.ledger import Roster
+from shardforge.shard.timeline.horizon import Horizon, ProtectedTimestamp, horizon_of, protected_in
+from shardforge.shard.timeline.records import forgetting, recording, timeline_in
+from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.storage.damage import DamageError
 
 LEASE_SECONDS: Final = 3.0

@@ -15,14 +15,14 @@ from typing import Final, cast
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.client import Shard, ShardClient
-from shardforge.shard.descriptor import META_START
-from shardforge.shard.leader.messages import Allocate, Call, Leave, MovedError, News, Reserve
-from shardforge.shard.ledger import Roster
+from shardforge.shard.calls.messages import Allocate, Call, Leave, MovedError, News, Reserve
+from shardforge.shard.calls.replies import Awaited, Later, Reply, tell
+from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.oracle.authority import Authority
-from shardforge.shard.oracle.horizon import Horizon
-from shardforge.shard.oracle.timeline import Timeline
-from shardforge.shard.replies import Awaited, Later, Reply, tell
+from shardforge.shard.state.descriptor import META_START
+from shardforge.shard.state.ledger import Roster
+from shardforge.shard.timeline.horizon import Horizon
+from shardforge.shard.timeline.timeline import Timeline
 
 UNDER_WAY_MAX: Final = 4
 

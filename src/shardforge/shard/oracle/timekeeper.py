@@ -19,7 +19,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.host import Host
+from shardforge.shard.host.host import Host
 from shardforge.shard.oracle.authority import Authority, ControllerState
 from shardforge.shard.oracle.clocks import (
     TOLERANCE_US,
@@ -32,8 +32,8 @@ from shardforge.shard.oracle.clocks import (
     reference,
 )
 from shardforge.shard.oracle.cluster_time import JUMP_US, base_of
-from shardforge.shard.oracle.timeline import SLOWNESS
 from shardforge.shard.oracle.timestamps import WINDOW_US
+from shardforge.shard.timeline.timeline import SLOWNESS
 
 ROUND_SECONDS: Final = 1.0
 AGAIN_SECONDS: Final = 0.02

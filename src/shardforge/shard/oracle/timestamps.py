@@ -15,7 +15,7 @@ PURE (time is an argument); `authority` makes windows and segments durable.
 from __future__ import annotations
 
 from shardforge.ids import Timestamp
-from shardforge.shard.oracle.timeline import ORIGIN, Segment, timestamp_in
+from shardforge.shard.timeline.timeline import ORIGIN, Segment, timestamp_in
 
 WINDOW_US = 10_000_000
 """How far above the last number a new window reaches."""

@@ -1,9 +1,10 @@
-"""This package finds damaged replicas and repairs them.
+"""This package saves what it can of a shard that has no healthy majority. It works on files that no replica has open.
 
-`scrub` reads all files slowly, to find damage while other nodes still have the data. `online` rebuilds the damaged
-files of a running replica, and `reopen` opens a replica again that a disk error has stopped.
+    salvage          opens the only copy of a shard with what is left of it
+    catalog_copy     keeps a second copy of a lone node's catalog
+    catalog_salvage  rebuilds the catalog from that copy
+    survivor         lets one replica go on alone
 
-The other modules are for shards without a healthy majority. `salvage` opens the only copy with what is left of it.
-`catalog_copy` keeps a second copy of a lone node's catalog, from which `catalog_salvage` rebuilds it. `survivor` lets
-one replica go on alone. docs/disks.md describes what users see of each case.
+While other nodes have the data, a running replica repairs itself (`shard/replica/repair.py`).
+docs/disks.md describes what users see of each case.
 """

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from shardforge.errors import StorageError
-from shardforge.shard.command import applied_of
 from shardforge.shard.snapshot.transfer import END, START, packed_pieces, unpack_piece
+from shardforge.shard.state.command import applied_of
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.files import Files

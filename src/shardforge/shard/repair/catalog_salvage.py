@@ -12,14 +12,14 @@ from typing import TypeAlias
 
 from shardforge.ids import NodeId
 from shardforge.raft.messages import ConfState
-from shardforge.shard.command import Applied, applied_of, encode_applied
-from shardforge.shard.consensus import encode_membership
-from shardforge.shard.description import put_description
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.ledger import Ledger, put_ledger
-from shardforge.shard.log import ShardLog
+from shardforge.shard.log.consensus import encode_membership
+from shardforge.shard.log.log import ShardLog
 from shardforge.shard.repair.catalog_copy import CatalogCopy, read_copy
 from shardforge.shard.snapshot.transfer import END, START
+from shardforge.shard.state.command import Applied, applied_of, encode_applied
+from shardforge.shard.state.description import put_description
+from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.ledger import Ledger, put_ledger
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine

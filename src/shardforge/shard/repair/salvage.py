@@ -22,7 +22,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from shardforge.ids import META_SHARD, NodeId, Timestamp
-from shardforge.shard.command import (
+from shardforge.shard.log.consensus import FIRST, found, membership_of
+from shardforge.shard.log.log import Entry, ShardLog
+from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
+from shardforge.shard.repair.survivor import NORMAL, commands_in, go_on_alone
+from shardforge.shard.snapshot.transfer import END, START
+from shardforge.shard.state.command import (
     WINDOW_ANCHOR,
     WITH_WRITES,
     Applied,
@@ -35,15 +40,10 @@ from shardforge.shard.command import (
     decode,
     encode,
 )
-from shardforge.shard.consensus import FIRST, found, membership_of
-from shardforge.shard.description import described
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.ledger import ledger_of
-from shardforge.shard.log import Entry, ShardLog
-from shardforge.shard.oracle.timeline_records import timeline_in
-from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
-from shardforge.shard.repair.survivor import NORMAL, commands_in, go_on_alone
-from shardforge.shard.snapshot.transfer import END, START
+from shardforge.shard.state.description import described
+from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.ledger import ledger_of
+from shardforge.shard.timeline.records import timeline_in
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline

@@ -11,7 +11,9 @@ from typing import Final, NamedTuple
 
 from shardforge.ids import NodeId, Timestamp
 from shardforge.raft.messages import ConfState, EntryKind
-from shardforge.shard.command import (
+from shardforge.shard.log.consensus import encode_membership, membership_of
+from shardforge.shard.log.log import ShardLog
+from shardforge.shard.state.command import (
     Applied,
     Assemble,
     Command,
@@ -25,8 +27,6 @@ from shardforge.shard.command import (
     decode,
     encode,
 )
-from shardforge.shard.consensus import encode_membership, membership_of
-from shardforge.shard.log import ShardLog
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 

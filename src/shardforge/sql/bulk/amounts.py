@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.leader.messages import Measure
+from shardforge.shard.calls.messages import Measure
+from shardforge.shard.client.client import Shard, ask_all
+from shardforge.shard.client.router import R, Router
 from shardforge.shard.leader.stored import stored_amount
-from shardforge.shard.router import R, Router
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount

@@ -16,8 +16,8 @@ import msgspec
 
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Bounds, Timestamp
-from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import Close, MovedError, Portion, ReadPortion
+from shardforge.shard.calls.messages import Close, MovedError, Portion, ReadPortion
+from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work

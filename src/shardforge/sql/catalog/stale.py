@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.reader import ShardReader
+from shardforge.shard.replica.reader import ShardReader
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.catalog.relations import VirtualTables

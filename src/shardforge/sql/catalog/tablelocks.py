@@ -21,7 +21,7 @@ from typing import Final, Protocol, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
-from shardforge.shard.leader.waits import LockWaits, Wait, lock_timeout
+from shardforge.shard.locks.waits import LockWaits, Wait, lock_timeout
 
 
 class TableLockMode(enum.IntEnum):

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from shardforge.ids import TxnId
 from shardforge.scheduler.yielding import ROWS, each, run_preemptible, wait_here, yield_now
-from shardforge.shard.leader.locks import LockStrength
+from shardforge.shard.locks.locks import LockStrength
 from shardforge.sql.session.process import AdvisoryHold
 from shardforge.sql.session.state import SessionState
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
-from shardforge.shard.leader.messages import Found, Granted, MovedError, ReadKeys
-from shardforge.shard.replies import Awaited
+from shardforge.shard.calls.messages import Found, Granted, MovedError, ReadKeys
+from shardforge.shard.calls.replies import Awaited
 from shardforge.sql.execute.fastpath.at_once import AtOnce
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import MissingRow

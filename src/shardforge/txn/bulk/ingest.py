@@ -22,10 +22,10 @@ from typing import Final, TypeVar
 from shardforge.errors import ConsensusError
 from shardforge.ids import Bounds, Timestamp, TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.command import Commit, Ingest, KeyValue
-from shardforge.shard.leader.messages import NO_LOCKS, Prewrite
-from shardforge.shard.weights import chunks
+from shardforge.shard.calls.messages import NO_LOCKS, Prewrite
+from shardforge.shard.client.client import Shard, ask_all
+from shardforge.shard.state.command import Commit, Ingest, KeyValue
+from shardforge.shard.state.weights import chunks
 from shardforge.txn.bulk.pieces import ATTEMPTS_MAX, RefusedError, SortedFile, order, remove, send
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.rows import Isolation

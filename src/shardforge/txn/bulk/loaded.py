@@ -23,10 +23,10 @@ from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.command import PrepareFile, file_name
-from shardforge.shard.leader.messages import UndoPrewrite
+from shardforge.shard.calls.messages import UndoPrewrite
+from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.oracle.timestamps import WINDOW_US
+from shardforge.shard.state.command import PrepareFile, file_name
 from shardforge.txn.bulk.pieces import ATTEMPTS_MAX, RefusedError, SortedFile, count_of, order, remove, send
 
 if TYPE_CHECKING:

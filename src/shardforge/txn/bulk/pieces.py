@@ -9,9 +9,9 @@ from typing import Final, Protocol
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.client import Shard, ask_all
-from shardforge.shard.command import Command, Piece
-from shardforge.shard.leader.messages import Order
+from shardforge.shard.calls.messages import Order
+from shardforge.shard.client.client import Shard, ask_all
+from shardforge.shard.state.command import Command, Piece
 from shardforge.storage.files import off_loop
 
 ATTEMPTS_MAX: Final = 10

@@ -18,11 +18,11 @@ from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, takes_long
-from shardforge.shard.client import Shard, ShardClient, ask_all
-from shardforge.shard.command import KeyValue
-from shardforge.shard.leader.key_spans import KeySpans
-from shardforge.shard.leader.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
-from shardforge.shard.weights import chunks
+from shardforge.shard.calls.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
+from shardforge.shard.client.client import Shard, ShardClient, ask_all
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.state.command import KeyValue
+from shardforge.shard.state.weights import chunks
 from shardforge.txn.bulk.loaded import UNREAD, Source
 
 if TYPE_CHECKING:

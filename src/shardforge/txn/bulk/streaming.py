@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, takes_long, yield_point
-from shardforge.shard.command import KeyValue
-from shardforge.shard.descriptor import META_START
+from shardforge.shard.state.command import KeyValue
+from shardforge.shard.state.descriptor import META_START
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.hidden import HiddenWrites

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.client import Shard
-from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
-from shardforge.shard.leader.messages import Close, Describe, MovedError, Portion, ReadPortion
+from shardforge.shard.calls.messages import Close, Describe, MovedError, Portion, ReadPortion
+from shardforge.shard.client.client import Shard
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator

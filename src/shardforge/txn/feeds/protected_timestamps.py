@@ -26,7 +26,7 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.ports import Clock
-from shardforge.shard.oracle.horizon import PROTECTED_START, ProtectedTimestamp, decode_protected
+from shardforge.shard.timeline.horizon import PROTECTED_START, ProtectedTimestamp, decode_protected
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 

@@ -18,7 +18,7 @@ import msgspec
 
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import INFINITY, ShardId
-from shardforge.shard.descriptor import ShardDescriptor, Span
+from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
 

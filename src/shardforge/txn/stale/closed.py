@@ -14,10 +14,10 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from shardforge.ids import ShardId, Timestamp
-from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
-from shardforge.shard.leader.messages import Close
-from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.calls.messages import Close
 from shardforge.shard.services import ShardServices
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
+from shardforge.shard.timeline.timeline import Timeline
 
 OFFERS_MAX = 64
 

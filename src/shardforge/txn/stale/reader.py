@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from shardforge.errors import ConsensusError
 from shardforge.ids import Bounds, Timestamp, TxnId
 from shardforge.scheduler.yielding import each, yield_now, yield_point
-from shardforge.shard.reader import LargeRowError, ShardReader, too_old
-from shardforge.shard.router import Router
+from shardforge.shard.client.router import Router
+from shardforge.shard.replica.reader import LargeRowError, ShardReader, too_old
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry

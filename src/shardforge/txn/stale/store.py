@@ -8,10 +8,10 @@ from typing import Final
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import Timestamp
-from shardforge.shard.host import Host
-from shardforge.shard.leader.waits import LockWaits
-from shardforge.shard.reader import ShardReader
-from shardforge.shard.replica import Replica
+from shardforge.shard.host.host import Host
+from shardforge.shard.locks.waits import LockWaits
+from shardforge.shard.replica.reader import ShardReader
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.snapshots import Snapshots

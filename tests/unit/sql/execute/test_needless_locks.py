@@ -8,9 +8,9 @@ import asyncpg
 import pytest
 
 from shardforge.ids import TxnId
-from shardforge.shard.leader import locks
-from shardforge.shard.leader.locks import LockStrength, LockTable
-from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.locks import locks
+from shardforge.shard.locks.locks import LockStrength, LockTable
+from shardforge.shard.locks.waits import LockWaits
 from tests.pairs import pair
 from tests.peers import until
 

@@ -12,8 +12,8 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import Timestamp
+from shardforge.shard.calls.messages import ScanSpans
 from shardforge.shard.leader import reads
-from shardforge.shard.leader.messages import ScanSpans
 from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import PUSHABLE, is_pushable, is_quick_pattern

@@ -12,10 +12,10 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.ids import ShardId
-from shardforge.shard.client import Shard
-from shardforge.shard.descriptor import KEY_SPACE_END, KEY_SPACE_START
-from shardforge.shard.leader.messages import Answer, Call, Scanned
+from shardforge.shard.calls.messages import Answer, Call, Scanned
+from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.orphans import pending_in
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.testing import Cluster, cluster
 
 ROWS = 10_000

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.errors import TransactionError
-from shardforge.shard.leader.verdicts import ABORTED
+from shardforge.shard.calls.verdicts import ABORTED
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit import CommitProcess
 from tests.inprocess import run, running_node, session_of

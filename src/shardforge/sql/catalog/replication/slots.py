@@ -14,7 +14,7 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.oracle.horizon import ProtectedTimestamp
+from shardforge.shard.timeline.horizon import ProtectedTimestamp
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT, lock_protected, write_protected

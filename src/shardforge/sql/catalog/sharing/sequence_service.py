@@ -22,7 +22,7 @@ from shardforge.encoding.keys import KeyColumn, key_encoder
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
-from shardforge.shard.client import Shard
+from shardforge.shard.client.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sharing.reserves import MOST_AHEAD, Reserve, update_position

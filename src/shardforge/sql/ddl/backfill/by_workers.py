@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.shard.leader.messages import Close
+from shardforge.shard.calls.messages import Close
 from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.convertible import CONVERTIBLE
 from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, ShardCopy, Sorted, Twice

@@ -16,8 +16,8 @@ from shardforge.errors import ConsensusError, DatabaseError, QueryError, Transac
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.links import BACKOFF, BATCH_SECONDS, Links
-from shardforge.shard.leader.locks import LockStrength
-from shardforge.shard.leader.waits import LockWaits, lock_timeout
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.locks.waits import LockWaits, lock_timeout
 from shardforge.sql.session.cluster.advisory_table import (
     AdvisoryTable,
     Held,

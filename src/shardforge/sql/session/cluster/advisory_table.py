@@ -17,8 +17,8 @@ import msgspec
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import TxnId
 from shardforge.scheduler.yielding import ROWS, yield_now
-from shardforge.shard.leader.locks import LockStrength, LockTable
-from shardforge.shard.leader.waits import LockWaits
+from shardforge.shard.locks.locks import LockStrength, LockTable
+from shardforge.shard.locks.waits import LockWaits
 
 LOCKS_MAX: Final = 1_000_000
 """The most numbers that may be locked in the cluster."""

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, wait_here
-from shardforge.shard.leader.locks import LockStrength, LockTable
+from shardforge.shard.locks.locks import LockStrength, LockTable
 from shardforge.sql.catalog.keyspace import table_finder
 from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

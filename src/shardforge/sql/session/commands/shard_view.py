@@ -12,10 +12,10 @@ from typing import Any
 from shardforge.encoding.keys import prefix_end, without_values
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
-from shardforge.shard.client import ShardClient
-from shardforge.shard.descriptor import ShardDescriptor
-from shardforge.shard.leader.messages import Describe, Description
-from shardforge.shard.replica import Replica
+from shardforge.shard.calls.messages import Describe, Description
+from shardforge.shard.client.client import ShardClient
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number

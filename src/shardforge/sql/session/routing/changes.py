@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import DeclinedError, run_or_decline, run_to_end
+from shardforge.shard.calls.messages import DECLINED, ChangeDeclined, ChangeMade
 from shardforge.shard.leader.local import Draft
-from shardforge.shard.leader.messages import DECLINED, ChangeDeclined, ChangeMade
-from shardforge.shard.weights import size_of
+from shardforge.shard.state.weights import size_of
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey, InsertOne, NewRow, OneRow, add_row
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.session.outcome import Outcome, Row, changed_one

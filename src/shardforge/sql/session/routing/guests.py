@@ -11,8 +11,8 @@ from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import DeclinedError, run_preemptible
+from shardforge.shard.calls.messages import ChangeDeclined, QueryRows
 from shardforge.shard.leader.local import Draft
-from shardforge.shard.leader.messages import ChangeDeclined, QueryRows
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey, add_row

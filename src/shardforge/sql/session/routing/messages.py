@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from shardforge.shard.command import KeyValue
+from shardforge.shard.state.command import KeyValue
 
 UNKNOWN_PLAN: Final = 2
 """After a decline for this reason, the next call has the text again."""

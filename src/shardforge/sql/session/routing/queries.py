@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.client import Shard
-from shardforge.shard.leader.messages import ChangeDeclined, MovedError, QueryRows, RunQuery
-from shardforge.shard.replies import Awaited
+from shardforge.shard.calls.messages import ChangeDeclined, MovedError, QueryRows, RunQuery
+from shardforge.shard.calls.replies import Awaited
+from shardforge.shard.client.client import Shard
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.session.outcome import Outcome, selected

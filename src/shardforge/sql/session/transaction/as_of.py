@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.oracle.timeline import Timeline
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.session.plan_cache.prepared import Prepared

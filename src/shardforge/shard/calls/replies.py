@@ -1,0 +1,107 @@
+"""Outcomes that come by callback. A future would cost its waiter an iteration of the event loop, and a coroutine."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, TypeAlias, TypeVar
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.waiting import settle
+from shardforge.shard.calls.messages import MovedError
+
+T = TypeVar("T")
+
+Reply: TypeAlias = Callable[[T | DatabaseError], None]
+"""It gets an answer or an error once, perhaps before the function that took it has returned."""
+
+log = logging.getLogger("shardforge.shard")
+
+
+class Awaited:
+    """A call under way, as its caller sees it."""
+
+    def __init__(self) -> None:
+        self._listener: Reply[Any] | None = None
+        self._worker: asyncio.Task[Any] | None = None
+
+    def give_up(self) -> None:
+        """Want no reply any more, and cancel the task if there is one. The call may still be carried out."""
+        self._listener = None
+        if self._worker is not None:
+            self._worker.cancel()
+
+
+class Later(Awaited, Generic[T]):
+    """An outcome for one listener."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._settled_as: T | DatabaseError | None = None
+
+    def then(self, reply: Reply[T]) -> Awaited | None:
+        """Set the listener. None: it has got the outcome already."""
+        if self._settled_as is None:
+            self._listener = reply
+            return self
+        reply(self._settled_as)
+        return None
+
+    def settle(self, outcome: T | DatabaseError) -> None:
+        """Give the outcome. Only the first one counts."""
+        if self._settled_as is None:
+            reply, self._listener, self._settled_as = self._listener, None, outcome
+            if reply is not None:
+                tell(reply, outcome)
+
+    def break_off(self, error: DatabaseError) -> None:
+        """A step towards the outcome has failed; see `tell`."""
+        self.settle(error)
+
+    def settle_by(self, task: asyncio.Task[T]) -> None:
+        """Take the outcome of a task. The task's owner logs internal errors, and cancels it when the node stops."""
+        self._worker = task
+        task.add_done_callback(self._worker_ended)
+
+    def _worker_ended(self, task: asyncio.Task[T]) -> None:
+        error = MovedError() if task.cancelled() else task.exception()
+        if error is None:
+            self.settle(task.result())
+        else:
+            self.settle(error if isinstance(error, DatabaseError) else internal_error())
+
+    async def wait(self) -> T:
+        """Be the listener: return the answer, or raise the error. A cancellation gives up."""
+        outcome = self._settled_as
+        if outcome is None:
+            waiter: asyncio.Future[T | DatabaseError] = asyncio.get_running_loop().create_future()
+            self._listener = partial(settle, waiter)
+            try:
+                outcome = await waiter
+            except BaseException:
+                self.give_up()
+                raise
+        if isinstance(outcome, DatabaseError):
+            raise outcome
+        return outcome
+
+
+def tell(reply: Reply[T], outcome: T | DatabaseError) -> None:
+    """Run a reply. Its failure is not raised, because the others of its frame or entry wait behind it.
+
+    If the reply is a method of an object with `break_off`, that gets the failure, and answers whoever waits for it.
+    """
+    try:
+        reply(outcome)
+    except Exception:
+        log.exception("a reply has ended on an internal error")
+        break_off = getattr(getattr(reply, "__self__", None), "break_off", None)
+        if break_off is not None and break_off != reply:
+            tell(break_off, internal_error())
+
+
+def internal_error() -> DatabaseError:
+    """What a caller is told of an exception that was logged."""
+    return DatabaseError("a call to a shard failed: internal error; see error.log of its leader's node", "XX000")

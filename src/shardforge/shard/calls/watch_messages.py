@@ -1,0 +1,40 @@
+"""The call by which a change feed follows a leader's commits, and its answer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardforge.ids import Bounds, NodeId, Timestamp
+from shardforge.shard.calls.messages import Answer, Call
+
+
+class Pull(Call["Pulled"], frozen=True, tag=40):
+    """Asks for the hints that a watcher does not have yet. It may be repeated, and may come late."""
+
+    node: NodeId
+    watcher: int
+    spans: Sequence[Bounds]
+    """In order."""
+    infix: bytes
+    """Only keys that contain it count."""
+    hints_max: int
+    watch: int
+    taken: int
+    """The watcher has so many hints of that watch."""
+    timestamp: Timestamp
+    pending_max: int | None
+    """None waits for the commits that may end up at or before the timestamp. Else so many of their keys are named."""
+
+
+class Pulled(Answer, frozen=True, tag=140):
+    """The next hints of a watch."""
+
+    watch: int
+    floor: Timestamp
+    """The watch may have missed commits up to here."""
+    hints: Sequence[tuple[Timestamp, bytes]]
+    more: bool
+    closed: Timestamp
+    """No further hint will be at or below it."""
+    pending: Sequence[bytes] | None
+    """None: they are too many."""

@@ -1,0 +1,505 @@
+"""The one way to a shard: call its leader. In the leader's process that is a function call, and elsewhere a message.
+
+A process knows each shard by a handle, which stands for one tenure of one leader. A new leader's reclaim tells every
+process of it. That retires the old handle, and ends the calls that wait for a leader which has fallen silent. A process
+that has missed a reclaim, or has just begun, asks all nodes what they lead.
+Invariant: the handles tile the key space, and a tenure never gives way to an older one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.ids import Bounds, NodeId, ShardId, Timestamp, TxnId
+from shardforge.ports import Clock, Network
+from shardforge.rpc.calls import pack, unpack
+from shardforge.rpc.refusals import decode_error
+from shardforge.rpc.retry import Backoff
+from shardforge.scheduler.waiting import Signal
+from shardforge.shard.calls.messages import (
+    Answer,
+    Call,
+    Close,
+    Location,
+    Moved,
+    MovedError,
+    Working,
+)
+from shardforge.shard.calls.replies import Awaited, Later, Reply
+from shardforge.shard.client.router import Router
+from shardforge.shard.host.host import Host
+from shardforge.shard.replica.reader import ShardReader
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
+from shardforge.shard.transport.wire import ANSWERS, METHOD, Returned, decode, encode
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.local import LocalLeader
+
+A = TypeVar("A", bound=Answer)
+
+LOCATE: Final = "shard.locate"
+UNKNOWN: Final = ShardId(-1)
+UNREACHABLE_SECONDS: Final = 10.0
+"""How long a call looks for a leader."""
+ANSWER_SECONDS: Final = 2.5
+"""A leader answers `Working` well before."""
+BYTES_A_SECOND: Final = 5e6
+"""A large call has more time, as if the network were so slow."""
+PAUSE_SECONDS_MIN: Final = 0.02
+BACKOFF: Final = Backoff(PAUSE_SECONDS_MIN, 0.25)
+LOCATE_SECONDS: Final = 0.5
+COPY_SECONDS: Final = 2.0
+"""How long a follower is given to catch up, for work that reads its files."""
+APPLY_SECONDS: Final = 0.005
+"""How long a reader waits for its replica to apply entries that it has, before it asks the leader."""
+READ_SHARDS_MAX: Final = 16
+UNREAD_ALLOCATIONS_MAX: Final = 32
+"""A shard's read index is no longer fetched with timestamps after so many were allocated without a read of it."""
+
+
+class Shard:
+    """The handle of a shard under one leader, or of a span while no leader is known."""
+
+    def __init__(
+        self,
+        client: ShardClient,
+        descriptor: ShardDescriptor,
+        age: int,
+        node: int = 0,
+        local: LocalLeader | None = None,
+    ) -> None:
+        self.id = descriptor.id
+        self.descriptor = descriptor
+        """Its epoch is 0 where the span's shard is not known."""
+        self.node = NodeId(node)
+        self.age = age
+        """The newest tenure that was heard of in the span."""
+        self.tenure = age if node else 0
+        self.local = local
+        """The door to the leader, if that is in this process."""
+        self.leader = None if local is None else local.leader
+        self.retired = False
+        self.answered: list[TxnId] = []
+        """The lone changes that the next one confirms."""
+        self.recovering_at = 0.0
+        """When the span's next leader last said that it is still finding its intents."""
+        self.listeners: list[Callable[[], None]] = []
+        """Each is called when it is retired."""
+        self._client = client
+        self._copy: ShardReader | None = None
+        self._copied = 0
+        """The replica on this node has every commit up to this timestamp."""
+        self._offer = (0, 0)
+        """A later timestamp, and the entry that the replica has to apply for it."""
+        self._expected = 0
+        """The timestamp up to which the leader has told the replica to apply at once."""
+        self.unread_allocations = 0
+
+    def retire(self) -> None:
+        """Another handle has taken the place of this one."""
+        self.retired, self.local, self.leader, self._copy = True, None, None, None
+        for remote in [remote for remote in self._client.unanswered.values() if remote.shard is self]:
+            remote.moved()
+        for listener in self.listeners:
+            listener()
+
+    # ---- calls -----------------------------------------------------------------------------------
+
+    def call(self, call: Call[A], reply: Reply[A]) -> Awaited | None:
+        """Give `reply` what `ask` would return or raise. None: that has happened already."""
+        leader = self.leader
+        if leader is None:
+            return RemoteCall(self._client, self, call).begin().then(reply)
+        outcome = leader.leaders.begin(leader, call)
+        if isinstance(outcome, Later):
+            return outcome.then(reply)
+        reply(outcome)
+        return None
+
+    async def ask(self, call: Call[A]) -> A:
+        """The leader's answer. Raises its refusal, MovedError, and 57P03 when there is no leader for long."""
+        leader = self.leader
+        if leader is None:
+            return await RemoteCall(self._client, self, call).begin().wait()
+        answer = leader.leaders.answer(leader, call)  # what has to wait does so in the caller's coroutine
+        if isinstance(answer, Later):
+            return await answer.wait()
+        return answer if isinstance(answer, Answer) else await answer
+
+    # ---- reads of this node's replica ------------------------------------------------------------
+
+    def reader(self, timestamp: int) -> ShardReader | None:
+        """The replica on this node, if it has the commits up to a timestamp but for those that are pending there."""
+        leader = self.leader
+        if leader is not None:
+            return leader if leader.reads_at(timestamp) else None
+        copy = self._copy
+        if copy is None or not copy.is_current() or timestamp < copy.replica.collected:
+            return None
+        if timestamp > self._copied and copy.replica.applied >= self._offer[1]:
+            self._copied = self._offer[0]
+        if timestamp > self._copied:
+            return None
+        self._client.replica_reads += 1
+        self.unread_allocations = 0
+        return copy
+
+    def offer(self, timestamp: int, index: int) -> None:
+        """The leader has named the read index of a timestamp; 0 is none."""
+        if not index or self.leader is not None or self.retired:
+            return
+        if self._copy is None or not self._copy.is_current():
+            replica = self._client.host.find(self.id)
+            if replica is None or not replica.is_whole or replica.descriptor.epoch != self.descriptor.epoch:
+                return
+            self._copy, self._copied = ShardReader(replica), 0
+        if timestamp > self._offer[0]:
+            self._offer = timestamp, index
+        self._client.note_read(self)
+
+    def expect(self, timestamp: int, index: int) -> None:
+        """A read index has come with its timestamp, and the replica is about to apply that entry; 0 is none."""
+        copy = self._copy
+        if index and copy is not None and timestamp > self._offer[0]:
+            if copy.replica.applied >= self._offer[1]:
+                self._copied = self._offer[0]
+            self._offer, self._expected = (timestamp, index), timestamp
+
+    async def catches_up(self, timestamp: int) -> bool:
+        """Wait for a replica that is about to have the commits up to a timestamp. True: `reader` is worth a look."""
+        copy, index = self._copy, self._offer[1]
+        if copy is None or not self._copied < timestamp <= self._expected or not copy.is_current():
+            return False
+        applied = Signal()
+        if copy.replica.last_index < index or not copy.replica.when_applied(index, applied.send):
+            return False
+        if await applied.wait(APPLY_SECONDS):
+            return True
+        self._expected = 0
+        return False
+
+    async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
+        """This node's replica, once its engine has every commit for which `Close` waits. Raises: as `ask`."""
+        replica = self._client.host.find(self.id)
+        if replica is None:
+            return None
+        closed = await self.ask(Close(timestamp, wait=True, spans=spans))
+        applied = Signal()
+        if replica.when_applied(closed.index, applied.send):
+            await applied.wait(COPY_SECONDS)
+        fits = replica.descriptor.epoch == self.descriptor.epoch and replica.collected <= timestamp
+        return replica if fits and replica.is_whole and replica.applied >= closed.index else None
+
+
+class RemoteCall(Later[A]):
+    """A call to another process. It is repeated until it is answered or its handle is retired.
+
+    Invariant: only the answer to the last copy counts. So the leader has seen that there are several (rule R5).
+    """
+
+    def __init__(self, client: ShardClient, shard: Shard, call: Call[A]) -> None:
+        super().__init__()
+        self.shard = shard
+        self._client = client
+        self._call = call
+        self._number = client.calls = client.calls + 1
+        self._pause = 0.0
+        """The pause after the last loss; 0 while there was none."""
+        self.framed = False
+        """Whether its answer is to come in a frame. Only the first copy goes in one."""
+        self.silence = 0.0
+        """For how many seconds of ticks that answer has not come."""
+        self._heard = 0.0
+
+    def begin(self) -> Later[A]:
+        """Send the first copy."""
+        if self.shard.retired:
+            self.settle(MovedError())
+        else:
+            self._client.unanswered[self._number] = self
+            self._send(self._call)
+        return self
+
+    def _send(self, call: Call[A] | None) -> None:
+        shard, client = self.shard, self._client
+        if not shard.tenure:
+            self.take(None)
+        elif self._number in client.unanswered:
+            body = encode((shard.id, shard.tenure, self._number, self._pause > 0, call))
+            self.framed = call is not None and not self._pause and client.host.peers.try_call(shard.node, body)
+            if self.framed:
+                return
+            self._heard = self._heard or client.now()
+            seconds = (2 if self._pause else 1) * ANSWER_SECONDS + len(body) / BYTES_A_SECOND
+            client.network.call(shard.node, METHOD, body, seconds).add_done_callback(self._returned)
+
+    def _returned(self, sent: asyncio.Future[bytes]) -> None:
+        outcome: Answer | DatabaseError | None = None
+        try:
+            if not sent.cancelled() and sent.result():
+                outcome = decode(sent.result(), ANSWERS)
+        except DatabaseError as error:
+            outcome = error
+        self.take(outcome)
+
+    def take(self, outcome: Answer | DatabaseError | None) -> None:
+        """Act on what has become of the last copy. None: it may be lost."""
+        client, kind = self._client, type(outcome)
+        if self._number not in client.unanswered:
+            return
+        self.framed = False
+        if outcome is None or (kind is NetworkError and cast("NetworkError", outcome).sqlstate == "08006"):
+            self._repeat()
+        elif kind is Working:
+            self._heard = client.now()
+            self._send(None)
+        elif kind is Moved:
+            client.forget(self.shard)
+        else:
+            del client.unanswered[self._number]
+            self.settle(cast("A | DatabaseError", outcome))
+
+    def _repeat(self) -> None:
+        client, shard = self._client, self.shard
+        failure, self._heard = client.failure(shard), self._heard or client.now() - self.silence
+        if failure is None and client.now() - max(self._heard, shard.recovering_at) <= UNREACHABLE_SECONDS:
+            client.search()
+            self._pause = BACKOFF.after(self._pause) or BACKOFF.first
+            asyncio.get_running_loop().call_later(self._pause, self._send, self._call)
+            return
+        name = f"shard {shard.id}" if shard.descriptor.epoch else "a shard"
+        problem = f"{name} cannot be reached at present" if failure is None else f"{name} has stopped: {failure}"
+        self.take(ConsensusError(problem, hint="Try again in a moment, or look at it with: shardforge cluster status"))
+
+    def moved(self) -> None:
+        """Take no answer any more (rule R6). The caller hears of it when the change of the map is over."""
+        del self._client.unanswered[self._number]
+        asyncio.get_running_loop().call_soon(self.settle, MovedError())
+
+    def give_up(self) -> None:
+        """Send no further copy."""
+        self._client.unanswered.pop(self._number, None)
+        super().give_up()
+
+
+class ShardClient:
+    """One node's map of the shards and their leaders."""
+
+    def __init__(self, host: Host, network: Network, nodes: Callable[[], Iterable[NodeId]], clock: Clock) -> None:
+        self.host = host
+        self.network = network
+        self.calls = clock.wall_us()
+        """The number of the last call. A process that starts again does not use its former numbers."""
+        self.unanswered: dict[int, RemoteCall[Any]] = {}
+        self.listeners: list[Callable[[], None]] = []
+        """Each is called when the map has changed."""
+        self.recovering: list[Location] = []
+        """The leaders here that are finding their intents. Their tenure is still 0."""
+        self.replica_reads = 0
+        """How often a replica was read here that another node leads."""
+        self._read: list[Shard] = []
+        self._nodes = nodes
+        self._clock = clock
+        self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
+        self._searched = -PAUSE_SECONDS_MIN
+        self.router: Router[Shard] = Router([self._vacant(KEY_SPACE_START, KEY_SPACE_END, 0)])
+        network.serve(LOCATE, self._on_locate)
+
+    def now(self) -> float:
+        """Seconds of the monotonic clock."""
+        return self._clock.monotonic_ns() / 1e9
+
+    def is_alone(self) -> bool:
+        """Whether this node knows of no other."""
+        return all(node == self.host.node for node in self._nodes())
+
+    def failure(self, shard: Shard) -> Exception | None:
+        """Why a shard has stopped that no other node can lead."""
+        replica = self.host.find(shard.id)
+        return replica.failure if replica is not None and replica.alone else None
+
+    # ---- calls in frames -------------------------------------------------------------------------
+
+    def take_answers(self, answers: Sequence[Returned]) -> None:
+        """Pass on the answers of a frame."""
+        for number, answer in answers:
+            remote = self.unanswered.get(number)
+            if remote is not None and remote.framed:
+                remote.take(decode_error(answer) if isinstance(answer, bytes) else answer)
+
+    def repeat_calls(self, node: NodeId) -> None:
+        """Frames to or from a node may be lost."""
+        for remote in list(self.unanswered.values()):
+            if remote.framed and remote.shard.node == node:
+                remote.take(None)
+
+    def tick(self, seconds: float) -> None:
+        """So much time has passed. Repeat the calls whose frames were lost without a sign."""
+        for remote in list(self.unanswered.values()):
+            remote.silence += seconds
+            if remote.framed and remote.silence >= ANSWER_SECONDS:
+                remote.take(None)
+
+    # ---- read indexes that come with timestamps --------------------------------------------------
+
+    def note_read(self, shard: Shard) -> None:
+        """A read has called a leader, though this node has a replica."""
+        shard.unread_allocations = 0
+        if shard.node == self.router.shard_of(META_START).node and shard not in self._read:
+            self._read = [*self._read, shard][-READ_SHARDS_MAX:]
+
+    def read_lately(self) -> list[Shard]:
+        """The shards whose read indexes are worth asking for with the next timestamp."""
+        for shard in self._read:
+            shard.unread_allocations += 1
+        self._read = [
+            shard for shard in self._read if shard.unread_allocations <= UNREAD_ALLOCATIONS_MAX and not shard.retired
+        ]
+        return self._read
+
+    # ---- calls that follow moves -----------------------------------------------------------------
+
+    async def ask_at(self, key: bytes, call: Call[A]) -> A:
+        """The answer of whichever leader has a key. Raises: as `Shard.ask`, but for MovedError."""
+        while True:
+            try:
+                return await self.router.shard_of(key).ask(call)
+            except MovedError:
+                continue
+
+    async def ask_over(self, spans: Iterable[Bounds], call: Call[A]) -> list[tuple[Shard, A]]:
+        """The answers of leaders that together have all keys of the spans. Raises: as `ask_at`."""
+        found: list[tuple[Shard, A]] = []
+        while True:
+            shards = list({shard: None for start, end in spans for shard, _, _ in self.router.shards_of(start, end)})
+            answers = await ask_all([(shard, call) for shard in shards])
+            pairs = list(zip(shards, answers, strict=True))
+            found += [(shard, answer) for shard, answer in pairs if answer is not None]
+            spans = [shard.descriptor.span.bounds for shard, answer in pairs if answer is None]
+            if not spans:
+                return found
+
+    # ---- the map ---------------------------------------------------------------------------------
+
+    def learn(self, location: Location, local: LocalLeader | None = None) -> None:
+        """A leader has said what it leads."""
+        span = location.descriptor.span
+        if not location.tenure:
+            for shard, _, _ in self.router.shards_of(span.start, span.end):
+                shard.recovering_at = self.now()
+        elif all(shard.age < location.tenure for shard, _, _ in self.router.shards_of(span.start, span.end)):
+            self._install(Shard(self, location.descriptor, location.tenure, location.node, local))
+
+    def seed(self, descriptors: Iterable[ShardDescriptor]) -> None:
+        """Name the shards of spans of which nothing is known."""
+        for descriptor in descriptors:
+            known = [shard for shard, _, _ in self.router.shards_of(descriptor.span.start, descriptor.span.end)]
+            if not any(shard.descriptor.epoch for shard in known):
+                self._install(Shard(self, descriptor, min([shard.age for shard in known])))
+
+    def forget(self, shard: Shard) -> None:
+        """A handle's tenure is over, and the next one is not known."""
+        if not shard.retired:
+            self._install(Shard(self, shard.descriptor, shard.age))
+
+    def _install(self, new: Shard) -> None:
+        start, end = new.descriptor.span.bounds
+        old = [shard for shard, _, _ in self.router.shards_of(start, end)]
+        low, high = old[0].descriptor.span.start, old[-1].descriptor.span.end
+        before = [self._vacant(low, start, old[0].age)] if low < start else []
+        behind = [self._vacant(end, high, old[-1].age)] if end < high else []
+        self.router.splice([*before, new, *behind])
+        for shard in old:
+            shard.retire()
+        for listener in self.listeners:
+            listener()
+
+    def _vacant(self, start: bytes, end: bytes, age: int) -> Shard:
+        return Shard(self, ShardDescriptor(UNKNOWN, Span(start, end), 0), age)
+
+    def search(self) -> None:
+        """Ask the other nodes what they lead, unless that was done a moment ago."""
+        if self.now() - self._searched < PAUSE_SECONDS_MIN:
+            return
+        self._searched = self.now()
+        for location in self.recovering:
+            self.learn(location)
+        for node in self._nodes():
+            if node != self.host.node and node not in self._searches:
+                seconds = LOCATE_SECONDS + self.host.surroundings.longer_us.get(node, 0) / 1e6
+                asked = self._searches[node] = self.network.call(node, LOCATE, b"", seconds)
+                asked.add_done_callback(partial(self._located, node))
+
+    async def locate(self) -> None:
+        """Return when the nodes that answer have said what they lead."""
+        self.search()
+        if self._searches:
+            await asyncio.wait(self._searches.values())
+
+    def _located(self, node: NodeId, asked: asyncio.Future[bytes]) -> None:
+        del self._searches[node]
+        if not asked.cancelled() and asked.exception() is None:
+            for location in unpack(asked.result(), list[Location]):
+                self.learn(location)
+
+    def _on_locate(self, _sender: NodeId, _body: bytes) -> bytes:
+        serving = [shard.leader.location for shard in self.router.shards if shard.leader is not None]
+        return pack(serving + self.recovering)
+
+
+class _Gathering(Later[list[A | None]]):
+    """The outcomes of several calls."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._outcomes: list[A | DatabaseError | None] = []
+        self._awaited: list[Awaited | None] = []
+        self._left = 0
+
+    def begin(self, calls: Sequence[tuple[Shard, Call[A]]]) -> Later[list[A | None]]:
+        self._left = len(calls)
+        for place, (shard, call) in enumerate(calls):
+            self._outcomes.append(None)
+            self._awaited.append(shard.call(call, partial(self._take, place)))
+        if not calls:
+            self.settle([])
+        return self
+
+    def _take(self, place: int, outcome: A | DatabaseError) -> None:
+        self._outcomes[place] = None if isinstance(outcome, MovedError) else outcome
+        self._left -= 1
+        if not self._left:
+            errors = [one for one in self._outcomes if isinstance(one, DatabaseError)]
+            self.settle(errors[0] if errors else cast("list[A | None]", self._outcomes))
+
+    def give_up(self) -> None:
+        super().give_up()
+        for awaited in self._awaited:
+            if awaited is not None:
+                awaited.give_up()
+
+
+def call_all(calls: Sequence[tuple[Shard, Call[A]]], reply: Reply[list[A | None]]) -> Awaited:
+    """Give `reply` what `ask_all` would return or raise."""
+    gathering: _Gathering[A] = _Gathering()
+    gathering.begin(calls).then(reply)
+    return gathering
+
+
+async def ask_all(calls: Sequence[tuple[Shard, Call[A]]]) -> list[A | None]:
+    """Make calls at once, and return their answers; None for each that met MovedError.
+
+    Raises: the first other error, when all calls have ended.
+    """
+    if len(calls) != 1:
+        gathering: _Gathering[A] = _Gathering()
+        return await gathering.begin(calls).wait()
+    try:
+        return [await calls[0][0].ask(calls[0][1])]
+    except MovedError:
+        return [None]

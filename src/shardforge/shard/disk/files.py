@@ -1,0 +1,396 @@
+"""Where a replica's engine and log come from, how a snapshot takes the engine's place, and how a split makes another.
+
+On disk a snapshot is staged in a folder of its own and becomes the shard's in three steps, of which the first decides:
+
+    data.2/ is durable and named by metadata.toml  ->  it replaces data/  ->  the log restarts behind it
+
+A crash after the first is finished by the next `open`; one before it leaves nothing. Readers of the old engine go on
+with the files that they have open.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.errors import StorageError
+from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.shard.disk.split import Division, begin
+from shardforge.shard.log.log import MemoryLog, ShardLog
+from shardforge.shard.repair.catalog_copy import NAME as COPY_NAME
+from shardforge.shard.repair.catalog_copy import index_of, write_copy
+from shardforge.shard.repair.salvage import open_salvaged
+from shardforge.shard.state.command import KeyValue, applied_of
+from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.storage.checks import Check
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Compression, Engine, EngineError
+from shardforge.storage.files import OsFiles, write_whole
+from shardforge.storage.layout import DataDirectory, ShardMetadata
+from shardforge.storage.memory import MemoryEngine
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.engine_folders import DATA, new_folder, remove, remove_others
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.space import segment_size
+from shardforge.storage.wal.log import RaftLog
+
+KEPT = "read-only"
+"""The file that says that a shard is damaged, and that there is no other copy: removing it is a person's decision."""
+
+
+class ReadOnly(msgspec.Struct, frozen=True):
+    """Why a damaged shard, of which there is no other copy, is only read."""
+
+    reason: str = "its files are damaged"
+    commits: str = ""
+    """The commits that its log has lost."""
+    writes: Sequence[KeyValue] = ()
+    """Some of what they wrote, as far as it can be told."""
+
+
+class ShardFiles(ABC):
+    """One replica's storage. Every method blocks. The defaults are for storage without files, which needs no repair."""
+
+    damage: DamageError | None = None
+    """The damage that was found outside the engine and the log."""
+
+    @property
+    def alone(self) -> bool:
+        """Whether no other node belongs to the cluster, so that `open_salvaged` may repair what is damaged."""
+        return False
+
+    @property
+    def kept(self) -> ReadOnly | None:
+        """The argument of `keep_files`, from this process or an earlier one."""
+        return None
+
+    @abstractmethod
+    def open(self) -> tuple[Engine, ShardLog]:
+        """Engine and log as they were left. Raises DamageError."""
+
+    def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
+        """Salvage the only copy of a damaged shard (`repair.salvage`). Raises DamageError if nothing is left."""
+        return self.open()
+
+    @abstractmethod
+    def renew(self, engine: Engine) -> Engine:
+        """An engine that takes writes, over the files of one that takes none any more, as of its last flush.
+
+        If those are damaged, it rewrites no files and counts as damaged too.
+        """
+
+    @abstractmethod
+    def stage(self) -> Engine:
+        """An empty engine beside the present one, for `install` or `drop`."""
+
+    def drop(self, staged: Engine) -> None:
+        """Remove a staged engine that is not installed."""
+        staged.close()
+
+    def replace(self, staged: Engine, damaged: Engine) -> None:
+        """Make the staged engine, which holds what the damaged one does, the shard's; the log goes on as it is."""
+        staged.flush()
+
+    def tell(self, repaired: str) -> None:  # noqa: B027
+        """Note damage that cost nothing, for people."""
+
+    @abstractmethod
+    def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
+        """Put the staged engine in the old one's place, durably, and the log behind it. Both engines are closed."""
+
+    def keep_files(self, why: ReadOnly) -> None:  # noqa: B027
+        """Open engines from now on that rewrite no files: some are damaged, and there is no other copy."""
+
+    def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
+        """Have a second copy of the engine's state, as of entry `since` or a later one. Raises OSError."""
+
+    def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:  # noqa: B027
+        """Note span, epoch and replicas where people look for them, and a start does."""
+
+    @abstractmethod
+    def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
+        """Make the child of a division out of the parent's engine, durably; None: it is there already."""
+
+    def checks(self) -> Iterator[Check]:
+        """Checks that together read what belongs to neither engine nor log."""
+        return iter(())
+
+
+class MemoryFiles(ShardFiles):
+    """A replica that lives and dies with the process."""
+
+    def __init__(
+        self, engine: MemoryEngine | None = None, log: MemoryLog | None = None, shelf: Shelf | None = None
+    ) -> None:
+        self.engine = engine or MemoryEngine()
+        self.log = log or MemoryLog()
+        self._shelf = {} if shelf is None else shelf
+
+    def open(self) -> tuple[Engine, ShardLog]:
+        """The engine and the log, as they were left."""
+        if self.log.damage is not None:
+            raise self.log.damage
+        if self.engine.closed:
+            self.engine = self.engine.crash(self.engine.unflushed_count)  # closed in order: nothing is lost
+            self.log = self.log.crash()  # what was not synced may be, or not
+        return self.engine, self.log
+
+    def renew(self, engine: Engine) -> Engine:
+        """Return an engine with the data that this one has flushed."""
+        assert isinstance(engine, MemoryEngine)
+        renewed = engine.crash()
+        renewed.damage = engine.damage
+        return renewed
+
+    def stage(self) -> Engine:
+        """An empty engine."""
+        return MemoryEngine()
+
+    def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
+        """Put the staged engine in the old one's place."""
+        assert isinstance(staged, MemoryEngine)
+        staged.flush()
+        _restart_log(log, staged)
+        self.engine = staged
+        old.close()
+        return staged
+
+    def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
+        """Make the child of a division, unless the shelf has it."""
+        child = division.child
+        if child.id in self._shelf:
+            return None
+        assert isinstance(engine, MemoryEngine)
+        with engine.lock:
+            files = MemoryFiles(MemoryEngine(dict(engine.pairs)), shelf=self._shelf)
+        begin(division, files.engine, files.log)
+        files.engine.flush()
+        files.log.sync()
+        self._shelf[child.id] = (child, files)
+        return files
+
+
+Shelf: TypeAlias = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
+"""The shards that came out of splits on one node with replicas in memory, as they were made."""
+
+
+class DiskFiles(ShardFiles):
+    """A replica in its folder of the data directory."""
+
+    def __init__(self, directory: DataDirectory, shard: int, memory: SharedMemory, compression: Compression) -> None:
+        self._directory = directory
+        self._shard = shard
+        self._folder = directory.shard(shard)
+        self._memory = memory
+        self._compression = compression
+        self._files = OsFiles()
+        self._note = self._folder.path / KEPT
+        self._chosen: Engine | None = None
+        """The staged engine that metadata.toml named last: its folder must stay."""
+
+    def open(self) -> tuple[Engine, ShardLog]:
+        """Engine and log as they were left, after finishing the installation of a snapshot."""
+        path, installing = self._directory.engine_folder(self._shard)
+        log = RaftLog.open(self._folder.wal, segment_size=segment_size(self._folder.wal))
+        if log.repaired:
+            self._directory.repaired.append(log.repaired)
+        try:
+            engine = self._engine(path)
+            if installing:
+                self._finish_install(log, engine)
+            remove_others(self._folder.path)
+        except BaseException:
+            log.close()
+            raise
+        return engine, log
+
+    def renew(self, engine: Engine) -> Engine:
+        """Another engine in the same folder. The first one is only read from now on."""
+        assert isinstance(engine, RocksEngine)
+        engine.retire()
+        damaged = engine.damage is not None or self.kept is not None
+        renewed = RocksEngine(engine.path, self._memory, self._compression, damaged=damaged, roomy=not damaged)
+        renewed.damage = engine.damage
+        return renewed
+
+    def stage(self) -> Engine:
+        """An empty engine in a folder of its own."""
+        return self._engine(new_folder(self._folder.path))
+
+    def drop(self, staged: Engine) -> None:
+        """Remove a staged engine and its folder."""
+        assert isinstance(staged, RocksEngine)
+        if staged.damage is not None:
+            self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
+        staged.close()
+        if staged is not self._chosen:
+            remove(staged.path)
+
+    def replace(self, staged: Engine, damaged: Engine) -> None:
+        """Make the staged engine's folder `data`."""
+        self._promote(staged, damaged, installing=False)
+
+    def tell(self, repaired: str) -> None:
+        """The node's log, `cluster status` and the events have it."""
+        self._directory.repaired.append(f"shard {self._shard}: {repaired}")
+
+    def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
+        """Make the staged engine the shard's."""
+        self._promote(staged, old, installing=True)
+        self._finish_install(log, staged)
+        old.close()
+        return staged
+
+    def _promote(self, staged: Engine, old: Engine, *, installing: bool) -> None:
+        """Put a staged engine's files in the old one's place; again, after a full disk has stopped it.
+
+        Damaged files are kept for people, up to a limit.
+        """
+        assert isinstance(staged, RocksEngine)
+        assert isinstance(old, RocksEngine)
+        if staged is not self._chosen:
+            staged.flush()
+            if old.damage is not None:
+                self._directory.keep_damaged(self._shard, old.path, str(old.damage))
+            self._directory.use_folder(staged.path, installing=installing)
+            self._chosen = staged
+        old.retire()
+        try:
+            self._move_in(staged)
+        except DamageError as error:  # the old files are gone, so the replica cannot go on with them
+            raise EngineError(f"could not open the new data of shard {self._shard}: {error.message}") from error
+
+    def _move_in(self, engine: RocksEngine) -> None:
+        """Let the engine whose folder metadata.toml names go on in `data`. Nobody reads it yet."""
+        engine.close()
+        path, _ = self._directory.engine_folder(self._shard)
+        engine.exchange(self._engine(path))
+
+    def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
+        """Open what is left, and note what is not.
+
+        Not in a cluster of several nodes: a crash may have kept this one from noting that others have the shard too.
+        """
+        if self._directory.identity.members != (node,):
+            return self.open()
+        path, _ = self._directory.engine_folder(self._shard)
+        remains = open_salvaged(self._directory, path, shard, node, self._engine, wall_us)
+        _, _, damage, commits, writes = remains
+        if damage or (commits and shard.id != META_SHARD):
+            self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
+        engine = remains.engine
+        assert isinstance(engine, RocksEngine)
+        if engine.path.name != DATA:  # it was rebuilt
+            self._move_in(engine)
+        return engine, remains.log
+
+    @property
+    def alone(self) -> bool:
+        """Whether the directory knows of no other node."""
+        return len(self._directory.identity.members) == 1
+
+    @property
+    def kept(self) -> ReadOnly | None:
+        """Why engines rewrite no files; None: they do."""
+        try:
+            return msgspec.json.decode(self._note.read_bytes() or b"{}", type=ReadOnly)
+        except FileNotFoundError:
+            return None
+        except msgspec.MsgspecError:
+            return ReadOnly()
+
+    def keep_files(self, why: ReadOnly) -> None:
+        """Open engines from now on that rewrite no files."""
+        write_whole(self._files, self._note, msgspec.json.encode(why))
+
+    def copy_catalog(self, engine: Engine, since: int) -> None:
+        """Write one, unless it is there."""
+        try:
+            if index_of(self._files, self._folder.path) >= since:
+                return
+        except DamageError as error:
+            self._directory.repaired.append(f"{error.message}. It was written anew")
+        write_copy(self._files, self._folder.path, engine)
+
+    def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:
+        """Write them into metadata.toml."""
+        self._directory.write_metadata(metadata_of(replace(shard, voters=replicas)))
+
+    def checks(self) -> Iterator[Check]:
+        """The checks of metadata.toml, of the directory's owner, and of the catalog's copy."""
+        yield self._check
+        yield self._check_copy
+
+    def _check_copy(self, _: int) -> tuple[int, bool]:
+        """Remove one that is damaged: the next one is written with the next flush, and says what happened."""
+        path = self._folder.path / COPY_NAME
+        try:
+            return (path.stat().st_size if index_of(self._files, self._folder.path) else 0), False
+        except DamageError as error:
+            path.unlink()
+            self._directory.repaired.append(f"{error.message}. Another one will be written")
+        return 0, False
+
+    def _check(self, _: int) -> tuple[int, bool]:
+        try:
+            return self._directory.check(self._shard), False
+        except DamageError as error:
+            self.damage = error
+            raise
+
+    def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
+        """Make the child's folder beside the parent's, from a checkpoint."""
+        child = division.child
+        if self._directory.shard(child.id).path.exists():
+            return None
+        draft, data = self._directory.draft_shard(metadata_of(child))
+        engine.checkpoint(data)
+        log = RaftLog.open(draft.wal)
+        forked = self._engine(data, damaged=True)  # so it begins no compaction, for which `close` would wait
+        try:
+            begin(division, forked, log)
+            forked.flush()
+            log.sync()
+        finally:
+            forked.close()
+            log.close()
+        self._directory.place_shard(child.id)
+        return DiskFiles(self._directory, child.id, self._memory, self._compression)
+
+    def _finish_install(self, log: ShardLog, engine: Engine) -> None:
+        """Let the log begin behind the engine of a snapshot."""
+        _restart_log(log, engine)
+        self._directory.use_folder(self._folder.path / DATA)
+
+    def _engine(self, path: Path, damaged: bool = False) -> RocksEngine:
+        return RocksEngine(path, self._memory, self._compression, damaged=damaged or self.kept is not None)
+
+
+Forked: TypeAlias = tuple[ShardFiles, Engine, ShardLog]
+"""A child's files, and what they hold, opened."""
+
+
+def fork(files: ShardFiles, division: Division, engine: Engine) -> Forked | None:
+    """Make and open the child of a division; None: it is there already, and older than this entry's replay. Blocks."""
+    made = files.fork(division, engine)
+    return None if made is None else (made, *made.open())
+
+
+def metadata_of(shard: ShardDescriptor) -> ShardMetadata:
+    """The descriptor as metadata.toml keeps it."""
+    return ShardMetadata(shard.id, shard.span.start, shard.span.end, shard.epoch, tuple(shard.voters))
+
+
+def _restart_log(log: ShardLog, engine: Engine) -> None:
+    """Let the log continue from the engine's state, unless it holds that entry already."""
+    applied = applied_of(engine)
+    if not applied.index:
+        raise StorageError("the snapshot has no applied index", "XX001")
+    if log.term(applied.index) != applied.term:
+        log.reset(applied.index, applied.term)
+    log.sync()

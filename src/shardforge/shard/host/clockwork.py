@@ -1,0 +1,96 @@
+"""The one timer that ticks all Raft groups of a node."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from shardforge.ports import Clock
+from shardforge.shard.replica.replica import Replica
+
+if TYPE_CHECKING:
+    from shardforge.shard.host.host import Host
+
+EXPIRY_TICKS = 40
+HEARTBEATS_AT_ONCE = 2
+"""A node that leads nothing, or nothing that anybody asked for of late, looks at the clockwork once in so many
+heartbeats: wake-ups are what a node at rest costs, an election timeout is many more, and the lease still holds."""
+PATIENCE_MAX = 2.0
+"""A loop that is often late stretches its followers' election timeout, at most so many times."""
+LATE_MS = 5.0
+"""A pause of the loop, rather than the clock's grain."""
+TURNS = 2
+"""The iterations of the event loop after which all that has arrived has been read."""
+
+log = logging.getLogger("shardforge.shard")
+
+
+class Clockwork:
+    """The ticks of one host."""
+
+    def __init__(self, host: Host, clock: Clock) -> None:
+        self.lag_ms = 0.0
+        """The longest that the loop was late of late: a follower's patience has to bear it."""
+        self._host = host
+        self._clock = clock
+        self._sleep = host.sleep
+        self._timing = host.timing
+
+    async def run(self) -> None:
+        """Tick all groups that are awake, several ticks at a time where that is enough.
+
+        A pause of the loop counts as what was slept for, not as many ticks; followers bear the lag of late.
+        """
+        owed = 0.0
+        ticks = beaten = 0
+        while True:
+            steps = self._steps()
+            seconds = self._host.pause(steps * self._timing.tick_ms / 1000)
+            before = self._clock.monotonic_ns()
+            await self._clock.sleep(seconds)
+            late_ms = self._late_ms(before, seconds)
+            if late_ms > LATE_MS:
+                for _ in range(TURNS):  # what arrived during a pause is heard before it counts as silence
+                    await self._clock.sleep(0)
+                late_ms = self._late_ms(before, seconds)
+            for _ in range(steps):
+                self.lag_ms = max(late_ms, self.lag_ms * 0.995)
+                patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
+                owed += 1 / patience
+                followers_too = owed >= 1
+                owed -= followers_too
+                self._sleep.tick_leaders()
+                if followers_too:
+                    self._sleep.tick_followers()
+                for replica in self._host.awake():
+                    if followers_too or replica.led_term:
+                        self._tick_one(replica)
+                ticks += 1
+                if ticks % EXPIRY_TICKS == 0:
+                    self._host.look_after_replicas()
+            if ticks - beaten >= self._timing.heartbeat_ticks:
+                beaten = ticks
+                self._sleep.beat(self._host.awake(), still=self._host.stillness is not None)
+
+    @staticmethod
+    def _tick_one(replica: Replica) -> None:
+        try:
+            replica.tick()
+        except Exception as error:
+            log.exception("shard %d: a tick", replica.id)
+            replica.fail(error)
+
+    def _steps(self) -> int:
+        """Ticks until something may be due: one while a shard has no leader, else those of one heartbeat or several."""
+        replicas = self._host.awake()
+        # The winner of a hurried election still says `hurries`.
+        calm = self._host.meta_leads and self._host.slumber is not None
+        if self._sleep.hurries or (not calm and any(replica.lead is None or replica.hurries for replica in replicas)):
+            return 1
+        leading = bool(self._sleep.led_since_us) or any(replica.lead == self._host.node for replica in replicas)
+        at_once = 1 if leading and not self._host.at_rest() else HEARTBEATS_AT_ONCE
+        return self._timing.heartbeat_ticks * at_once
+
+    def _late_ms(self, before_ns: int, seconds: float) -> float:
+        """The milliseconds by which a pause of `seconds`, begun at `before_ns`, ends late."""
+        return (self._clock.monotonic_ns() - before_ns) / 1e6 - seconds * 1000

@@ -1,0 +1,540 @@
+"""All replicas of a node: opened from their directories, ticked, spoken to, and closed together.
+
+The host is the one place where a node's groups meet: one clockwork ticks them, messages of one loop iteration share a
+frame a peer (`peers`), and pieces of snapshots are served for all of them. It decides nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from shardforge.errors import ConsensusError, NetworkError
+from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.ports import Blocking, Clock, Network
+from shardforge.raft.messages import HOST_MESSAGES
+from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
+from shardforge.scheduler.waiting import Signal, Tasks
+from shardforge.shard.disk.files import Forked, ReadOnly, ShardFiles
+from shardforge.shard.disk.space import NodeSpace
+from shardforge.shard.host.clockwork import Clockwork
+from shardforge.shard.host.floors import Floor, admit
+from shardforge.shard.host.reopen import Reopener
+from shardforge.shard.host.rest import LULL_SECONDS, Lull, Rest, in_step
+from shardforge.shard.host.scrub import Scrub
+from shardforge.shard.host.snapshot_service import States
+from shardforge.shard.log.consensus import FIRST
+from shardforge.shard.repair.salvage import read_everything
+from shardforge.shard.replica.context import LogCounters, ReplicaContext, ReplicaOptions
+from shardforge.shard.replica.machine import Opened
+from shardforge.shard.replica.passes import Passes
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.replica.sleep import Sleep
+from shardforge.shard.replica.turns import Turns
+from shardforge.shard.snapshot.fetch import Fetch, Pace
+from shardforge.shard.snapshot.transfer import SnapshotCounters
+from shardforge.shard.state.descriptor import ShardDescriptor, tiles
+from shardforge.shard.transport.detours import Detours
+from shardforge.shard.transport.peers import Peers
+from shardforge.shard.transport.wire import Addressed
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.newest_cache import CacheMemory
+from shardforge.storage.open_files import FileBudget
+from shardforge.storage.space import Pressure, Space
+from shardforge.versions import VersionGate
+
+FilesOf = Callable[[ShardDescriptor], ShardFiles]
+
+DAMAGE_SECONDS = 5.0
+"""How often a node without requests looks for damage, which the scrub or a compaction may have met."""
+RESIGN_SECONDS = 30.0
+AT_REST_NS = 2_000_000_000
+MANY_REPLICAS = 16
+"""Rounds over fewer replicas cost too little to be left out."""
+
+log = logging.getLogger("shardforge.shard")
+error_log = logging.getLogger("shardforge.error")
+
+
+class Host:
+    """The replicas of one node."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        files_of: FilesOf,
+        network: Network,
+        clock: Clock,
+        blocking: Blocking,
+        options: ReplicaOptions,
+        randomness: random.Random,
+        on_failure: Callable[[Replica, Exception], None],
+    ) -> None:
+        self.node = node
+        self.gate = VersionGate()
+        self.detours = network = Detours(node, network)
+        self.peers = Peers(network, clock, self._on_raft)
+        self.counters = LogCounters()
+        self.snapshots = SnapshotCounters()
+        self.lost: dict[ShardId, DamageError] = {}
+        """Shards whose replica here cannot be opened, until their groups have removed it."""
+        self.repaired: Sequence[str] = ()
+        """Damage on this node's disk that cost nothing; see `storage.layout`."""
+        self.frozen: dict[ShardId, ReadOnly] = {}
+        """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
+        self.floors: Mapping[ShardId, Floor] = {}
+        """What the replicas may have promised before this node moved to its address."""
+        self.disk = NodeSpace()
+        self.file_budget: FileBudget | None = None
+        """None where replicas have no files."""
+        self._file_pressure = Pressure.OK
+        self._files_of = files_of
+        self._on_failure = on_failure
+        self._blocking = blocking
+        self._tasks = Tasks()
+        self._reopening = Reopener(clock, self._tasks, self._reopen, self._give_up)
+        self._clock = clock
+        self._replicas: dict[ShardId, Replica] = {}
+        self._ticked: list[Replica] | None = None
+        self._ticked_at = 0
+        """The replicas that were awake at this count of `Sleep.changes`; None after one has come or gone."""
+        self._listeners: list[Callable[[Replica], None]] = []
+        self.reshape_listeners: list[Callable[[Replica], None]] = []
+        """Before anything else happens, each gets the child of a split, or the replica that a merge has enlarged."""
+        self._heard = Signal()
+        self.scrub = Scrub(lambda: self.replicas, clock, blocking, randomness, options.scrub_rate)
+        self._started = self._closing = False
+        self._dropping: set[Replica] = set()
+        """The replicas that `drop` is closing."""
+        self._resigned_at = float("-inf")
+        self._told: set[ShardId] = set()
+        """The shards whose damage was reported."""
+        self._repairs_told = 0
+        self.leases_asked = 0
+        self._rest = Rest(AT_REST_NS)
+        self._unwritten = 0
+        self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # in their sleep the sum can only fall
+        self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
+        self.timing = options.timing
+        self.surroundings = Surroundings(clock.monotonic_ns() // 1000 + self.timing.election_timeout_us + LONGER_US_MAX)
+        self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self.find)
+        self.clockwork = Clockwork(self, clock)
+        passes = Passes(blocking)
+        self.turns = Turns(clock, passes.run)
+        self._with = ReplicaContext(
+            node,
+            clock,
+            blocking,
+            options,
+            self.counters,
+            self.peers,
+            Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate)),
+            randomness,
+            self._failed,
+            self._changed,
+            self._divided,
+            self._merged,
+            self._keeps_logs,
+            self.disk,
+            CacheMemory(options.cache_bytes),
+            passes,
+            self.turns,
+            self.sleep,
+            self.surroundings,
+        )
+        network.on_lost(self._on_lost)
+        States(network, self.find, self.snapshots)
+
+    # ---- which replicas --------------------------------------------------------------------------
+
+    @property
+    def replicas(self) -> list[Replica]:
+        """The replicas, by shard id."""
+        return [self._replicas[shard] for shard in sorted(self._replicas)]
+
+    @property
+    def meta(self) -> Replica:
+        """The replica of the meta shard."""
+        return self._replicas[META_SHARD]
+
+    @property
+    def live(self) -> list[Replica]:
+        """The replicas, except those whose shard was absorbed by another one that is here."""
+        ended = {shard for replica in self._replicas.values() for shard in replica.descriptor.absorbed}
+        return [replica for replica in self.replicas if replica.id not in ended]
+
+    def find(self, shard: ShardId) -> Replica | None:
+        """The replica of a shard, if there is one here."""
+        return self._replicas.get(shard)
+
+    def find_meta(self) -> Replica | None:
+        """The replica of the meta shard, if there is one here."""
+        return self._replicas.get(META_SHARD)
+
+    def open(self, shards: Iterable[ShardDescriptor]) -> None:
+        """Open replicas, not started yet. Blocks.
+
+        Raises: DamageError when nothing can be had of one that no other node has.
+        """
+        shards = list(shards)
+        self._warn_of_files(len(self._replicas) + len(shards))  # first: there may be too few to open them
+        for descriptor in shards:
+            files, lone = self._files_of(descriptor), descriptor.voters == (self.node,)
+            try:
+                replica = self._over(descriptor, files, _opening(descriptor, files, lone=lone))
+            except DamageError as error:
+                if not lone:
+                    self.lost[descriptor.id] = error
+                    continue
+                replica = self._over(descriptor, files, self._salvager(descriptor, files))
+            self._put(replica)
+            self._look_whether_kept(replica)
+
+    def _put(self, replica: Replica) -> None:
+        self._replicas[replica.id], self._ticked = replica, None
+
+    @property
+    def shard_room(self) -> int | None:
+        """How many more replicas the limit of open files has room for; None: any number."""
+        return None if self.file_budget is None else max(0, self.file_budget.shards - len(self._replicas))
+
+    def _warn_of_files(self, shards: int) -> None:
+        if self.file_budget is not None:
+            before, self._file_pressure = self._file_pressure, self.file_budget.pressure(shards)
+            if self._file_pressure > before:
+                for logger in (log, error_log):
+                    logger.warning("%s", self.file_budget.warning(shards))
+
+    def _over(self, descriptor: ShardDescriptor, files: ShardFiles, opening: Callable[[], Opened]) -> Replica:
+        """A replica over files that are opened now, or, if there is damage, closed again."""
+        opened = opening()
+        try:
+            return Replica(descriptor, files, self._with, opened)
+        except BaseException:
+            for one in opened:
+                one.close()
+            raise
+
+    def _salvager(self, descriptor: ShardDescriptor, files: ShardFiles) -> Callable[[], Opened]:
+        return lambda: files.open_salvaged(descriptor, self.node, self._clock.wall_us())
+
+    def _look_whether_kept(self, replica: Replica) -> None:
+        if (why := replica.files.kept) is not None:
+            self.frozen[replica.id] = why
+
+    def adopt(self, shards: Iterable[ShardDescriptor]) -> None:
+        """Open replicas that this node was given, and start them. Blocks as long as opening does.
+
+        Raises 57P03 when the host closes.
+        """
+        if self._closing:
+            raise ConsensusError("the node is stopping", "57P03")
+        shards = list(shards)
+        self.open(shards)
+        if not self._started:
+            return  # a node that has just joined may be given some before `start`, which starts them all
+        for descriptor in shards:
+            if descriptor.id not in self.lost:
+                self._replicas[descriptor.id].start()
+
+    def _failed(self, replica: Replica, error: Exception) -> None:
+        self._on_failure(replica, error)
+        if not self._closing:
+            self._reopening.consider(replica, error)
+
+    async def _reopen(self, replica: Replica) -> None:
+        """Put another replica over the same files in the place of one that has stopped."""
+        await replica.close()
+        if self._closing or self._replicas.get(replica.id) is not replica:
+            return
+        files, descriptor = replica.files, replica.descriptor
+        try:
+            opened = await self._blocking.run(_opening(descriptor, files, lone=replica.only_copy))
+        except DamageError:
+            if not replica.only_copy:
+                raise
+            opened = await self._blocking.run(self._salvager(descriptor, files))
+        again = self._over(descriptor, files, lambda: opened)
+        self._put(again)
+        self._look_whether_kept(again)
+        again.start()
+        self._changed(again)
+
+    def _give_up(self, replica: Replica, damage: DamageError) -> None:
+        """A replica that has stopped will not come back: whoever serves hears that it is damaged."""
+        replica.failure = damage
+        self._changed(replica)
+
+    async def drop(self, shard: ShardId) -> None:
+        """Close a replica that its group has removed; its files are the caller's to delete."""
+        replica = self._replicas.pop(shard, None)
+        if replica is not None:
+            replica.rouse()
+            self._ticked = None
+            self._dropping.add(replica)
+            try:
+                await replica.close()
+            finally:
+                self._dropping.discard(replica)
+
+    @property
+    def space(self) -> Space:
+        """The room on the disk, as it was last looked at."""
+        return self.disk.space
+
+    def lacks_space(self) -> bool:
+        """Whether the disk is nearly full, or full."""
+        return self.space.pressure is not Pressure.OK
+
+    def set_space(self, space: Space, unwritten: int = 0) -> None:
+        """Learn how much room the disk has; listeners hear of it when that changes anything."""
+        before = self.space
+        self.disk.learn(space, unwritten)
+        if before.pressure is not space.pressure and (meta := self.find_meta()) is not None:
+            self._changed(meta)
+
+    def unwritten_bytes(self) -> int:
+        """The bytes that the replicas have accepted, and still have to write to the disk."""
+        if not self._unwritten_lull.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
+            self._unwritten = sum(one.unwritten_bytes for one in self._replicas.values() if one.id != META_SHARD)
+        meta = self.find_meta()
+        return self._unwritten + (0 if meta is None else meta.unwritten_bytes)
+
+    @property
+    def slumber(self) -> int | None:
+        """A value that stays the same while all of many data shards here sleep, on a disk with room; else None."""
+        if len(self._replicas) < MANY_REPLICAS or self.lacks_space():
+            return None
+        return None if len(self.awake()) > (META_SHARD in self._replicas) else self.sleep.changes
+
+    @property
+    def stillness(self) -> object:
+        """As `slumber`, but only while nothing is read or locked here either, as the leases tell."""
+        slumber = self.slumber
+        if slumber is None or self.sleep.lone or not self.at_rest():
+            return None
+        return slumber, self.counters.entries, self.leases_asked
+
+    def pause(self, period: float) -> float:
+        """The seconds until the next of the rounds that have this period."""
+        return period if self.stillness is None else in_step(self._clock.wall_us(), period)
+
+    def damaged(self) -> dict[ShardId, DamageError]:
+        """The shards whose replicas here are damaged, whether these go on for now or not. The logs tell each once.
+
+        Without those that are being repaired: nobody else has to do anything for them.
+        """
+        seen = {shard: replica.damage for shard, replica in self._replicas.items()}
+        known = {shard: DamageError(why.reason) for shard, why in self.frozen.items() if shard in self._replicas}
+        found = {**self.lost, **known, **{shard: damage for shard, damage in seen.items() if damage is not None}}
+        for shard in found.keys() - self._told:
+            replica = self._replicas.get(shard)
+            if replica is not None and replica.only_copy and shard != META_SHARD and shard not in self.frozen:
+                self.frozen[shard] = why = ReadOnly(found[shard].message)
+                replica.files.keep_files(why)
+                replica.engine.keep_files()
+            for logger in (log, error_log):
+                logger.error("shard %d: this node's replica is damaged: %s", shard, found[shard].message)
+        self._told = set(found)
+        repairs = {
+            shard for shard, damage in seen.items() if damage is not None and self._replicas[shard].repair.begin()
+        }
+        return {shard: damage for shard, damage in found.items() if shard not in repairs}
+
+    def listen(self, listener: Callable[[Replica], None]) -> None:
+        """Have `listener` called whenever a replica's role, leader, members or state of service changed."""
+        self._listeners.append(listener)
+
+    def unlisten(self, listener: Callable[[Replica], None]) -> None:
+        """Call the listener no more."""
+        self._listeners.remove(listener)
+
+    def _merged(self, replica: Replica) -> None:
+        self.counters.merges += 1
+        self._reshaped(replica)
+
+    def _reshaped(self, replica: Replica) -> None:
+        for listener in list(self.reshape_listeners):
+            listener(replica)
+        self._changed(replica)
+
+    def _divided(
+        self,
+        parent: Replica,
+        shard: ShardDescriptor,
+        forked: Forked | None,
+        inherits_us: int | None,
+    ) -> None:
+        """A replica was split: from here on the child is a replica like any other."""
+        self.counters.splits += 1
+        child = self._replicas.get(shard.id)
+        if child is None:
+            if forked is None:
+                return  # it was removed from this node since: its group has no member here
+            child = Replica(shard, forked[0], self._with, forked[1:])
+            self._put(child)
+            self._warn_of_files(len(self._replicas))
+            parent.cache.share_with(child.cache)
+            child.start(inherits_us)
+            low, high = parent.descriptor.span, shard.span
+            parent.compactions.want(mvcc.everything_of(high.start, high.end))
+            child.compactions.want(mvcc.everything_of(low.start, low.end))
+        self._reshaped(child)
+
+    def _keeps_logs(self) -> bool:
+        return any(replica.commit_index <= FIRST for replica in self._replicas.values() if replica.descriptor.epoch > 1)
+
+    @property
+    def whole(self) -> bool:
+        """Whether the replicas here hold every key: one may be missing that came out of a split on another node."""
+        return tiles(replica.descriptor for replica in self.live)
+
+    def _changed(self, replica: Replica) -> None:
+        for listener in list(self._listeners):
+            listener(replica)
+        self._heard.send()
+
+    async def heard(self) -> None:
+        """Return when something came from another node, or changed here."""
+        await self._heard.wait()
+
+    @property
+    def replaying(self) -> bool:
+        """Whether a shard that only this node can lead is on its way to serve."""
+        waiting = (one for one in self.live if not one.led_term and one.failure is None and one.damage is None)
+        return any(one.alone for one in waiting)
+
+    @property
+    def meta_leads(self) -> bool:
+        """Whether the meta shard is here and serves as leader."""
+        meta = self.find_meta()
+        return meta is not None and bool(meta.led_term)
+
+    @property
+    def alone(self) -> bool:
+        """Whether this node is the only voter of every shard."""
+        return all(replica.alone for replica in self._replicas.values())
+
+    # ---- life ------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Begin to work: replay every log, vote, lead or follow."""
+        for replica in self.replicas:
+            replica.start()
+        self._started = True
+        _ = self._tasks.spawn(self.clockwork.run())
+        _ = self._tasks.spawn(self.scrub.run())
+
+    def awake(self) -> list[Replica]:
+        """The replicas that do not sleep."""
+        if self._ticked is None or self._ticked_at != self.sleep.changes:
+            self._ticked = [replica for replica in self._replicas.values() if not replica.asleep]
+            self._ticked_at = self.sleep.changes
+        return self._ticked
+
+    def take_longest_sync_ns(self) -> int:
+        """The longest sync of a log since the last call, also if it has not ended."""
+        longest_ns, self.counters.longest_sync_ns, now_ns = self.counters.longest_sync_ns, 0, self._clock.monotonic_ns()
+        return max([longest_ns, *(replica.sync_overdue_ns(now_ns) for replica in self.awake())])
+
+    def look_after_replicas(self) -> None:
+        """Let go of states that nobody pulls, and look for damage."""
+        if not self._replicas_lull.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
+            for replica in list(self._replicas.values()):
+                replica.expire_pins()
+            self._look_for_damage()
+
+    @property
+    def has_found_damage(self) -> bool:
+        """Whether the last look at the replicas has found any."""
+        return bool(self._told)
+
+    def _look_for_damage(self) -> None:
+        """Give up a damaged meta shard at once: the repair of other shards needs it.
+
+        Not for ever, as all may be damaged.
+        """
+        for what in self.repaired[self._repairs_told :]:
+            self._repairs_told += 1
+            for logger in (log, error_log):
+                logger.error("%s", what)
+        now = self._clock.monotonic_ns() / 1e9
+        meta = self.find_meta() if META_SHARD in self.damaged() else None
+        if meta is not None and meta.damage is not None and meta.only_copy and meta.files.alone:
+            if meta.failure is None:
+                meta.fail(meta.damage)  # it is opened again, as at a start, with what is left
+        elif meta is not None and meta.is_leader and now - self._resigned_at > RESIGN_SECONDS:
+            self._resigned_at = now
+            meta.resign()
+
+    def at_rest(self) -> bool:
+        """Whether for a while nothing was written here and no lease was asked for, as strong reads do."""
+        return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
+
+    def _on_lost(self, node: NodeId) -> None:
+        self.sleep.lose(node)
+        for replica in self._replicas.values():
+            replica.lose(node)
+
+    def _on_raft(self, sender: NodeId, messages: Sequence[Addressed]) -> None:
+        for shard, message in messages:
+            replica = self._replicas.get(shard)
+            if shard == META_SHARD and message.kind in HOST_MESSAGES and message.sender == sender:
+                try:
+                    self.sleep.take(message)
+                except NetworkError as error:
+                    log.warning("node %d: %s", sender, error)
+            elif replica is not None and message.sender == sender:
+                try:
+                    if shard not in self.floors or admit(replica.raft, self.floors[shard], message):
+                        replica.step(message)
+                except DamageError as damage:
+                    replica.fail(damage)
+                except Exception as error:
+                    log.exception("shard %d: a message of node %d", shard, sender)
+                    replica.fail(error)  # it alone: the others go on, and so does the connection
+        self._heard.send()
+
+    def resign_where_damaged(self) -> None:
+        """Let other voters lead the shards whose files are damaged here."""
+        for replica in self.replicas:
+            if replica.damage is not None:
+                replica.resign()
+
+    async def close(self) -> None:
+        """Finish what is under way and close everything."""
+        self._closing = True
+        await self._tasks.stop()
+        for replica in (*self.replicas, *self._dropping):
+            await replica.close()
+
+    def kill(self) -> None:
+        """Stop at once, as a crash would. For tests and simulation."""
+        self._closing = True
+        self._tasks.cancel()
+        for replica in self.replicas:
+            replica.kill()
+
+
+def _opening(descriptor: ShardDescriptor, files: ShardFiles, *, lone: bool) -> Callable[[], Opened]:
+    """How a replica's files are opened."""
+    return partial(_open_catalog, files) if lone and descriptor.id == META_SHARD else files.open
+
+
+def _open_catalog(files: ShardFiles) -> Opened:
+    """Open the catalog's shard of a lone node and read it to its end: without it nothing works, so damage shows now."""
+    engine, log = files.open()
+    try:
+        read_everything(engine)
+        if log.base_index > FIRST:
+            with suppress(OSError):  # a flush tries again
+                files.copy_catalog(engine, log.base_index)
+    except BaseException:
+        log.close()
+        engine.close()
+        raise
+    return engine, log

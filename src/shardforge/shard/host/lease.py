@@ -1,0 +1,40 @@
+"""The lease of a shard's leader: while it is held, no other replica can have begun to lead.
+
+A read is linearizable when the lease is held at some moment after it began. The lease's end is looked up once, and kept
+until it has passed. Whatever may end it early (a transfer, a new member, a lost leadership) calls `drop`.
+Source: Ongaro's thesis, section 6.4.1.
+"""
+
+from __future__ import annotations
+
+from shardforge.ports import Clock
+from shardforge.shard.host.host import Host
+from shardforge.shard.replica.replica import FOREVER_US, Replica
+
+
+class Lease:
+    """One replica's lease."""
+
+    def __init__(self, host: Host, replica: Replica, clock: Clock) -> None:
+        self._host = host
+        self._replica = replica
+        self._now_ns = clock.monotonic_ns
+        self._until_us = 0
+        self._endless = False
+
+    def drop(self) -> None:
+        """Look it up again."""
+        self._until_us, self._endless = 0, False
+
+    def held(self, upkeep: bool = False) -> bool:
+        """Whether the lease is held now. `upkeep` goes on without any client, so it does not end the node's rest."""
+        if self._endless:
+            return True
+        now_us = self._now_ns() // 1000
+        if now_us >= self._until_us:
+            if not upkeep or self._host.slumber is None:
+                self._host.leases_asked += 1
+                self._host.sleep.catch_up()
+            self._until_us = self._replica.lease_until_us(now_us)
+            self._endless = self._until_us == FOREVER_US
+        return now_us < self._until_us

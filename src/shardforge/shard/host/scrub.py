@@ -1,0 +1,69 @@
+"""Reads everything that a node has, slowly and again and again, so that damage is found while other nodes are whole.
+
+A file is read as it is first, on a thread that holds nothing; then its checksums are compared, from the system's cache.
+Nothing here says what is damaged: the engine and the log remember what they could not read.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from shardforge.errors import DatabaseError
+from shardforge.ports import Blocking, Clock
+from shardforge.shard.replica.replica import Replica
+
+WEEK_SECONDS = 7 * 86_400
+PIECE_BYTES = 1 << 20
+PAUSE_SECONDS_MAX = 600.0
+"""The longest pause after a piece, however little there is to read."""
+REST_SECONDS = 5.0
+"""The pause before each round."""
+
+log = logging.getLogger("shardforge.shard")
+
+
+class Scrub:
+    """The reader of one node."""
+
+    def __init__(
+        self,
+        replicas: Callable[[], Iterable[Replica]],
+        clock: Clock,
+        blocking: Blocking,
+        randomness: random.Random,
+        rate: float,
+    ) -> None:
+        """`rate`: bytes a second; 0: as many as read everything once a week."""
+        self.bytes = 0
+        """The bytes that were read so far."""
+        self._replicas = replicas
+        self._clock = clock
+        self._blocking = blocking
+        self._random = randomness
+        self._rate = rate
+
+    async def run(self) -> None:
+        """Read until cancelled, in another order each time: a node that restarts often reads everything too."""
+        while True:
+            await self._clock.sleep(REST_SECONDS)
+            replicas = list(self._replicas())
+            self._random.shuffle(replicas)
+            for replica in replicas:
+                try:
+                    await self._read(replica)
+                except (DatabaseError, OSError) as error:  # damage is remembered where it was met
+                    log.debug("shard %d was not read to its end: %s", replica.id, error)
+
+    async def _read(self, replica: Replica) -> None:
+        for check in replica.checks():
+            more = True
+            while more and replica.failure is None and replica.damage is None:
+                size, more = await self._blocking.run(partial(check, PIECE_BYTES))
+                self.bytes += size
+                await self._clock.sleep(min(PAUSE_SECONDS_MAX, size / self._pace()))
+
+    def _pace(self) -> float:
+        return self._rate or max(1.0, sum(replica.size_bytes for replica in self._replicas()) / WEEK_SECONDS)

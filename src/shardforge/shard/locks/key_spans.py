@@ -1,0 +1,95 @@
+"""A bounded number of spans that stand for any number of keys, and locks on such spans. PURE.
+
+Invariant: the spans cover every key that was added. They may cover others too.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.ids import Bounds
+from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.locks.locks import LockStrength
+
+PLACE_BYTES: Final = 11
+"""Keys of one bucket, table and index have these bytes in common (see `keys`)."""
+SPANS_MAX: Final = 4096
+BOUND_BYTES: Final = 48
+"""Bounds are cut to this length, so that long keys take no more memory than short ones."""
+KEYS_A_STEP: Final = 2048
+
+_END: Final = itemgetter(1)
+
+
+class KeySpans:
+    """Spans in order, of which no two overlap."""
+
+    def __init__(self, bounds: Iterable[Bounds] = ()) -> None:
+        self.bounds = list(bounds)
+
+    def add(self, keys: Iterable[bytes]) -> None:
+        """Cover these keys too. It yields."""
+        left = iter(keys)
+        while some := sorted(islice(left, KEYS_A_STEP)):
+            firsts = {key[:PLACE_BYTES]: key for key in reversed(some)}
+            lasts = {key[:PLACE_BYTES]: key for key in some}
+            new = [(firsts[place][:BOUND_BYTES], prefix_end(last[:BOUND_BYTES])) for place, last in lasts.items()]
+            joined = _joined(sorted(self.bounds + new), 0)
+            self.bounds = joined if len(joined) <= SPANS_MAX else _halved(joined)
+            yield_point()
+
+    def covers(self, key: bytes) -> bool:
+        """Whether the key lies in one of the spans."""
+        at = bisect_right(self.bounds, key, key=_END)
+        return at < len(self.bounds) and self.bounds[at][0] <= key
+
+    def first_in(self, start: bytes, end: bytes) -> bytes | None:
+        """The first key of [start, end) that is covered."""
+        at = bisect_right(self.bounds, start, key=_END)
+        return max(start, self.bounds[at][0]) if at < len(self.bounds) and self.bounds[at][0] < end else None
+
+    def within(self, start: bytes, end: bytes) -> list[Bounds]:
+        """The parts of the spans that lie in [start, end)."""
+        return [(max(low, start), min(high, end)) for low, high in self.bounds if low < end and start < high]
+
+    def drop_below(self, key: bytes) -> None:
+        """Cover no key below this one any more."""
+        del self.bounds[: bisect_right(self.bounds, key, key=_END)]
+        if self.bounds:
+            self.bounds[0] = max(key, self.bounds[0][0]), self.bounds[0][1]
+
+
+class SpanLock(NamedTuple):
+    """Row locks of one strength, whose keys nobody remembers."""
+
+    strength: LockStrength
+    only_written: bool
+    """Whether it holds only the keys with an intent of its transaction. Otherwise it holds every key with a row."""
+    bounds: Sequence[Bounds]
+
+
+def _gap(end: bytes, start: bytes) -> int:
+    return int.from_bytes(start.ljust(BOUND_BYTES, b"\x00")) - int.from_bytes(end.ljust(BOUND_BYTES, b"\x00"))
+
+
+def _joined(spans: Sequence[Bounds], gap_max: int) -> list[Bounds]:
+    """Sorted spans, with those joined that overlap or lie so near to each other."""
+    found = [spans[0]]
+    for span in spans:
+        start, end = found[-1]
+        if span[0] <= end or (gap_max and _gap(end, span[0]) <= gap_max):
+            found[-1] = start, max(end, span[1])
+        else:
+            found.append(span)
+    return found
+
+
+def _halved(spans: Sequence[Bounds]) -> list[Bounds]:
+    """Close the narrower half of the gaps. Those inside a table are narrower than those between two tables."""
+    gaps = sorted(_gap(spans[at - 1][1], spans[at][0]) for at in range(1, len(spans)))
+    return _joined(spans, max(1, gaps[len(gaps) // 2]))

@@ -1,0 +1,243 @@
+"""A replica's Raft node over its log: what is durable goes in, what is to be done comes out.
+
+`LogReader` is the core's view of the log (`raft.log_storage`). An entry's kind is the first byte of its
+data in the log. Entries that are written and not yet applied are kept in memory, so that a replica which
+keeps up never reads its log.
+PURE, but for what reading the log costs.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from shardforge.ids import NodeId
+from shardforge.raft.config import Config
+from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Snapshot
+from shardforge.raft.rawnode import RawNode
+from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
+from shardforge.shard.log.log import ShardLog
+from shardforge.shard.state.command import Applied, applied_of, encode_applied
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, Reader
+
+_encoder = msgspec.msgpack.Encoder()
+_conf_decoder = msgspec.msgpack.Decoder(ConfState)
+
+FIRST = 1
+"""The log of a group's first voters begins after this index: a newcomer cannot replay it, and gets the membership with
+a snapshot."""
+
+
+def encode_membership(members: ConfState) -> bytes:
+    """A membership as the engine keeps it."""
+    return _encoder.encode(members)
+
+
+def membership_of(reader: Reader) -> ConfState:
+    """The membership that a replica's engine holds; nobody in a newcomer's."""
+    data = mvcc.membership(reader)
+    return ConfState() if data is None else _conf_decoder.decode(data)
+
+
+def found(engine: Engine, log: ShardLog, voters: Sequence[NodeId]) -> Applied:
+    """The state that a replica continues from. One of a group's first voters begins at `FIRST`, by `voters`.
+
+    Raises: DamageError when engine and log do not fit each other.
+    """
+    state = applied_of(engine)
+    if not state.index and voters and log.base_index in (0, FIRST):
+        if not log.last_index:
+            log.reset(FIRST, FIRST)
+        state = Applied(log.base_index, log.base_index)
+        members = ConfState(voters=tuple(sorted(voters)))
+        engine.write(
+            [
+                mvcc.put_applied(encode_applied(state)),
+                mvcc.put_membership(encode_membership(members)),
+            ]
+        )
+    if not log.base_index <= state.index <= log.last_index:
+        raise DamageError(
+            f"the log holds entries {log.base_index + 1} to {log.last_index},"
+            f" but the data was applied up to {state.index}",
+            detail="Entries between them are lost.",
+        )
+    return state
+
+
+_KIND = {kind: bytes((kind,)) for kind in EntryKind}
+
+
+STRETCH = 3
+"""Elections begin this many times later than leases end: a loop may be busy with one long step (a commit of a hundred
+thousand rows), and an election costs every session."""
+LARGE_BYTES = 1 << 20
+TOLD_EVERY_US = 50_000
+"""How late other members hear that an entry is committed, unless somebody is about to read it there."""
+INFLIGHT_BYTES_MAX = 4 << 20
+"""Entries on the way to one follower: heartbeats share the connection, and must not wait behind much."""
+
+
+class Timing(NamedTuple):
+    """Raft's clockwork: how long a tick is, and what happens after how many."""
+
+    tick_ms: int
+    election_ticks: int
+    heartbeat_ticks: int
+
+    @property
+    def election_timeout_us(self) -> int:
+        """How long a follower that heard the leader helps nobody else, on which the lease rests."""
+        return self.tick_ms * self.election_ticks * 1000 // STRETCH
+
+    def longer_us(self, round_trip_ms: float) -> int:
+        """By how much a promise has to be longer, so that a lease lasts from one answer to the next."""
+        needed_us = round(1000 * (2 * round_trip_ms + self.tick_ms * self.heartbeat_ticks))
+        return min(max(0, needed_us - self.election_timeout_us), LONGER_US_MAX)
+
+    def round_trip_ticks(self, round_trip_ms: float) -> int:
+        """The ticks that campaigns allow for a round trip. The usual pauses are enough for two."""
+        ticks = int(min(round_trip_ms, LONGER_US_MAX / 1000) // self.tick_ms)
+        return ticks if ticks > 1 else 0
+
+    @classmethod
+    def of(cls, election_ms: int, heartbeat_ms: int) -> Timing:
+        """Ticks of half a heartbeat, so that a late one costs little."""
+        tick = max(1, heartbeat_ms // 2)
+        heartbeat = max(1, round(heartbeat_ms / tick))
+        return cls(tick, STRETCH * max(heartbeat, -(-election_ms // tick)), heartbeat)
+
+
+class LogReader:
+    """`raft.LogStorage` over a shard's log, with the entries still to be applied in memory."""
+
+    __slots__ = ("_log", "_pin", "_recent", "_state", "_unreadable", "members")
+
+    def __init__(self, log: ShardLog, members: ConfState, state: Applied, pin: Callable[[], bytes | None]) -> None:
+        """`pin` keeps the engine's state for a follower and names it; None while the engine is between entries."""
+        self._log = log
+        self._state = state
+        self._pin = pin
+        self._recent: dict[int, Entry] = {}
+        self._unreadable = 0
+        """An applied entry that the disk does not give back: whoever needs it is sent the state instead."""
+        self.members = members
+        """The membership at the last applied entry."""
+
+    def append(self, entries: Sequence[Entry]) -> int:
+        """Hand entries to the log, to be written by its next sync; the bytes of their data."""
+        recent = self._recent
+        size = 0
+        written: list[tuple[int, int, bytes]] = []
+        for entry in entries:
+            recent[entry.index] = entry
+            size += len(entry.data) + 1
+            if len(entry.data) > LARGE_BYTES:  # a copy of 50 MB takes 40 ms
+                self._log.append(written)
+                self._log.append_large(entry.index, entry.term, _KIND[entry.kind], entry.data)
+                written = []
+            else:
+                written.append((entry.index, entry.term, _KIND[entry.kind] + entry.data))
+        self._log.append(written)
+        return size
+
+    def applied(self, state: Applied, first: int = 0) -> None:
+        """An entry is applied, or all from the first one on: they will not be asked for here any more."""
+        self._state = state
+        for index in range(first or state.index, state.index + 1):
+            self._recent.pop(index, None)
+
+    def restored(self, snapshot: Snapshot) -> None:
+        """A snapshot took the place of log and state."""
+        self._state = Applied(snapshot.index, snapshot.term)
+        self.members = snapshot.conf_state
+        self._recent.clear()
+
+    def initial_state(self) -> tuple[HardState, ConfState]:
+        """The voter's stored state, and the members of its group."""
+        hard = self._log.hard_state
+        # What is applied was committed, also where the commit index was not written down in time.
+        state = self._state
+        # A write has it before the entries: after a power cut, those may be lost that it speaks of.
+        commit = min(max(hard.commit, state.index), self._log.last_index)
+        known = HardState(max(hard.term, state.term), hard.vote, commit)
+        return known, self.members
+
+    def first_index(self) -> int:
+        """The oldest entry kept."""
+        return self._log.base_index + 1
+
+    def last_index(self) -> int:
+        """The newest entry."""
+        return self._log.last_index
+
+    def term(self, index: int) -> int | None:
+        """The term of an entry or of the base."""
+        entry = self._recent.get(index)
+        if entry is None:
+            return None if index == self._unreadable - 1 else self._log.term(index)
+        return entry.term
+
+    def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
+        """The entries with low <= index < high, at least one, then up to `bytes_max` of data."""
+        recent = self._recent
+        if all(index in recent for index in range(low, high)):
+            return _within([recent[index] for index in range(low, high)], bytes_max)
+        try:
+            found = self._log.read(low, high, bytes_max=bytes_max)
+        except DamageError:
+            if low > self._state.index:
+                raise  # it is still to be applied here
+            self._unreadable = low
+            return []
+        return [Entry(index, term, data[1:], EntryKind(data[0])) for index, term, data in found]
+
+    def snapshot(self) -> Snapshot | None:
+        """The applied state, pinned for a follower that lags behind. None: Raft is to ask again."""
+        state = self._state
+        pinned = self._pin()
+        return None if pinned is None else Snapshot(state.index, state.term, self.members, pinned)
+
+
+def _within(entries: list[Entry], bytes_max: int) -> list[Entry]:
+    size = 0
+    for count, entry in enumerate(entries):
+        size += len(entry.data)
+        if count and size > bytes_max:
+            return entries[:count]
+    return entries
+
+
+def make_node(
+    node: NodeId,
+    reader: LogReader,
+    applied: int,
+    timing: Timing,
+    randomness: random.Random,
+    now_us: int,
+    surroundings: Surroundings,
+    *,
+    is_new: bool,
+) -> RawNode:
+    """The voter that continues from what `reader` holds. One that `is_new` has never promised anything."""
+    return RawNode(
+        Config(
+            node_id=node,
+            storage=reader,
+            random=randomness,
+            applied=applied,
+            election_ticks=timing.election_ticks,
+            heartbeat_ticks=timing.heartbeat_ticks,
+            election_timeout_us=timing.election_timeout_us,
+            now_us=now_us,
+            promised_until_us=0 if is_new else surroundings.promised_until_us,
+            surroundings=surroundings,
+            inflight_bytes_max=INFLIGHT_BYTES_MAX,
+            told_every_us=TOLD_EVERY_US,
+        )
+    )

@@ -1,0 +1,1 @@
+"""A replica is one node's copy of a shard."""

@@ -1,0 +1,151 @@
+"""Compactions that give back the space of what was removed from one replica's engine.
+
+RocksDB compacts where much is written. Left alone it would keep, for as long as nobody writes, the other half of a
+split shard, dropped tables, and deleted rows. So a compaction is asked for:
+
+    at once       after a split, and when a span was emptied
+    by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
+    when idle     after many were removed, as scans have to step over them until then; by count for small shards too;
+                  and where the files are small for the number of removed versions, which may have been the wide ones
+    at the start  for files in which nothing counts any more, as a stop may have come before one of the others
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import Bounds
+from shardforge.scheduler.waiting import cancel_all
+from shardforge.shard.disk.full_disk import lacks_room
+from shardforge.shard.replica.context import ReplicaContext
+from shardforge.shard.replica.machine import StateMachine
+
+AGAIN_SECONDS: Final = 1.0
+REST: Final = 4
+"""A compaction that found no room, or that a count asked for, is followed by a pause so many times as long."""
+WORTHWHILE_BYTES: Final = 8 << 20
+"""Files that are smaller together are compacted only where the disk lacks space."""
+WORTHWHILE_IDLE_BYTES: Final = 256 << 10
+"""The same for a shard that is idle after versions were collected. Hundreds of small shards add up."""
+MANY_KEYS: Final = 10_000
+"""A scan takes milliseconds to step over so many removed keys."""
+BYTES_A_KEY: Final = 4096
+"""An idle shard may rewrite so much for each removed key. So compactions cost no more than a multiple of the writes."""
+_VERSIONS: Final = b"v"
+_INTENTS: Final = b"i"
+"""Two of `mvcc.KINDS`."""
+
+
+class Compactor:
+    """The compactions that one replica asks for: one at a time, on a thread."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        context: ReplicaContext,
+        failed: Callable[[OSError | DatabaseError], None],
+        stopped: Callable[[], None],
+    ) -> None:
+        """`stopped` is called when a compaction has found no room: the engine may have to be opened again."""
+        self._stopped = stopped
+        self._machine = machine
+        self._blocking = context.blocking
+        self._clock = context.clock
+        self._failed = failed
+        self._wanted: list[Bounds] = []
+        self._task: asyncio.Task[None] | None = None
+        self._compacting = False
+        self._rest_until_ns = 0
+        self._looked = False
+        self._applied = 0
+        self._removed = 0
+        self._removed_spans: dict[bytes, Bounds] = {}
+        """The first and the last removed key of each kind."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether the engine holds more than it will soon."""
+        return self._task is not None and not self._task.done()
+
+    @property
+    def settled(self) -> bool:
+        """Whether all but a few of the removed keys are compacted."""
+        return self._removed < MANY_KEYS and not self.busy
+
+    def want(self, spans: Sequence[Bounds]) -> None:
+        """Have spans of the engine compacted in the background."""
+        self._wanted += [span for span in spans if span not in self._wanted]
+        if self._wanted and not self.busy:
+            self._task = asyncio.create_task(self._run(), name=f"tidy-{self._machine.id}")
+
+    def removed(self, keys: Sequence[bytes]) -> None:
+        """Note that these keys of the engine, all of one kind, were removed."""
+        kind = keys[0][:1]
+        low, high = self._removed_spans.get(kind, (keys[0], keys[0]))
+        self._removed += len(keys)
+        self._removed_spans[kind] = min(low, *keys), max(high, *keys)
+
+    async def tick(self, *, lacks_space: bool) -> None:
+        """Ask for the compactions that are due by now. Raises DatabaseError."""
+        if not self._looked:
+            self._looked = True
+            self.want(await self._blocking.run(self._machine.engine.dead_spans))
+        idle, self._applied = self._applied == self._machine.applied, self._machine.applied
+        if not self._removed or self.busy:
+            return
+        metrics, collected = self._machine.statistics(), _VERSIONS in self._removed_spans
+        ended, size = idle and collected, metrics.get("sst_bytes", 0)
+        worthwhile = size > (WORTHWHILE_IDLE_BYTES if ended else WORTHWHILE_BYTES)
+        much = worthwhile and 2 * self._removed > metrics.get("keys_estimate", 0)
+        if self._clock.monotonic_ns() < self._rest_until_ns and not (ended and much):
+            return
+        if much and collected and not lacks_space:  # the intents of deletions have no values, and were not counted
+            self._removed_spans[_INTENTS] = _INTENTS, _INTENTS + b"\xff"
+        cheap = ended and worthwhile and size <= BYTES_A_KEY * self._removed
+        if much or cheap or lacks_space or (idle and self._removed >= MANY_KEYS):
+            self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
+            self._removed, self._removed_spans = 0, {}
+
+    async def _run(self) -> None:
+        while self._wanted:
+            span, began = self._wanted.pop(0), self._clock.monotonic_ns()
+            failure = await self._compact(span)
+            now = self._clock.monotonic_ns()
+            self._rest_until_ns = now + REST * (now - began)
+            if failure is None:
+                continue
+            if not lacks_room(failure):
+                self._wanted.clear()
+                self._failed(failure)
+                return
+            self._stopped()
+            self._wanted.append(span)  # another one may need less room, and make some
+            await self._clock.sleep(max(AGAIN_SECONDS, REST * (now - began) / 1e9))
+
+    async def _compact(self, span: Bounds) -> OSError | DatabaseError | None:
+        self._compacting = True
+        try:
+            await self._blocking.run(partial(self._machine.engine.compact, *span))
+        except (OSError, DatabaseError) as error:
+            return error
+        finally:
+            self._compacting = False
+        return None
+
+    async def stop(self) -> None:
+        """Begin no further compaction, and return when the one under way has ended."""
+        task, self._wanted = self._task, []
+        while task is not None and not task.done():
+            if self._compacting:
+                await asyncio.wait([task], timeout=AGAIN_SECONDS)
+            else:
+                await cancel_all([task])
+
+    def kill(self) -> None:
+        """Stop at once."""
+        if self._task is not None:
+            self._task.cancel()

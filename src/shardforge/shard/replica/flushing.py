@@ -1,0 +1,158 @@
+"""When a replica's engine is made durable, and how much of its log is kept behind that.
+
+Answers wait for the log's syncs only. A flush of the engine lets the next start replay less, and the log be cut.
+Invariant: the log is cut only behind what the engine has durable, and by the pump, because it has one user at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import META_SHARD
+from shardforge.scheduler.waiting import finished
+from shardforge.shard.disk.full_disk import lacks_room
+from shardforge.shard.log.consensus import FIRST
+from shardforge.shard.log.log import ShardLog
+from shardforge.shard.replica.context import ReplicaContext
+from shardforge.shard.replica.machine import StateMachine
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import EngineClosedError, EngineError
+from shardforge.storage.files import is_full
+from shardforge.storage.space import file_size
+
+CLEARED_BYTES = 1 << 20
+"""A flush is due this many logged bytes after a span was emptied. Until then, key lookups cost more."""
+LOG_FLUSHES = 4
+"""A log is cut when it holds the bytes of so many flushes."""
+AGAIN_NS = 1_000_000_000
+"""How long after a flush that found no room another one begins."""
+
+
+class Flusher:
+    """The flushes of one replica: one at a time, on a thread."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        log: ShardLog,
+        context: ReplicaContext,
+        spare_log: Callable[[], bool],
+        cut: Callable[[], None],
+        failed: Callable[[Exception], None],
+    ) -> None:
+        """`spare_log`: whether some log is kept for others; `cut` is called when `take_cut` has something to say."""
+        self._machine = machine
+        self._log = log
+        self._options = context.options
+        self._blocking = context.blocking
+        self._spare_log = spare_log
+        self._keeps_logs = context.keeps_logs
+        self._cut = cut
+        self._stop = failed
+        self._flushed = machine.applied
+        self._cleared = machine.cleared
+        self._bytes = 0
+        self._cut_to = 0
+        self._clock = context.clock
+        self._disk = context.disk
+        self._not_before_ns = 0
+        self._task: asyncio.Task[None] | None = None
+
+    def logged(self, size: int) -> None:
+        """Count bytes that were written to the log."""
+        self._bytes += size
+
+    def installed(self) -> None:
+        """The engine was replaced by another, durable as it is."""
+        self._flushed = self._machine.applied
+
+    def begin_if_due(self) -> None:
+        """Flush behind the replica's work, if enough was done since the last time."""
+        machine = self._machine
+        due = (
+            machine.applied - self._flushed >= self._options.flush_entries
+            or self._bytes >= self._flush_bytes
+            or (machine.cleared != self._cleared and self._bytes >= CLEARED_BYTES)
+        ) and self._clock.monotonic_ns() >= self._not_before_ns
+        if due and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self.flush(), name=f"flush-{machine.id}")
+
+    async def flush(self, *, shrink: bool = False) -> None:
+        """Make the engine durable up to what is applied now, and have the log cut behind that if it is long.
+
+        `shrink`: also if it is not, and keep nothing for others.
+        """
+        machine = self._machine
+        applied = machine.applied
+        try:
+            if applied != self._flushed or not shrink:
+                self._bytes, self._cleared = 0, machine.cleared
+                await self._blocking.run(machine.engine.flush)
+                self._flushed = max(self._flushed, applied)
+        except (OSError, DatabaseError) as error:
+            self.failed(error)
+            if not (shrink and lacks_room(error)):
+                return  # else what earlier flushes have covered makes room for the next one
+        try:
+            await self._cut_behind(self._flushed, shrink=shrink)
+        except (OSError, DatabaseError) as error:
+            self.failed(error)
+
+    async def _cut_behind(self, flushed: int, *, shrink: bool) -> None:
+        options, log = self._options, self._log
+        kept = flushed - log.base_index
+        long = kept > options.log_entries_max or log.size > LOG_FLUSHES * self._flush_bytes
+        cuts = (long or shrink) and kept > 0 and not self._keeps_logs()
+        await self._copy_catalog(flushed if cuts else log.base_index, shrink=shrink)
+        if cuts:
+            # Members that lag a little are sent entries, not the whole state.
+            spare = min(options.flush_entries, kept // 2) if self._spare_log() and not shrink else 0
+            self._cut_to = flushed - spare
+            self._cut()
+
+    @property
+    def _flush_bytes(self) -> int:
+        """The engine is flushed after so many logged bytes, however few the entries."""
+        return file_size(self._disk.space.total)
+
+    async def _copy_catalog(self, since: int, *, shrink: bool) -> None:
+        """On a lone node, keep a copy of the catalog from which the log, once cut, goes on (`catalog_copy`).
+
+        A full disk needs the space of the log more.
+        """
+        machine = self._machine
+        if machine.id != META_SHARD or since <= FIRST or self._spare_log():
+            return
+        try:
+            await self._blocking.run(partial(machine.files.copy_catalog, machine.engine, since))
+        except OSError as error:
+            if not (shrink and is_full(error)):
+                raise
+
+    def failed(self, error: OSError | DatabaseError) -> None:
+        """The log has all that the engine could not write. On a full disk it tries again by itself."""
+        if lacks_room(error):
+            self._not_before_ns = self._clock.monotonic_ns() + AGAIN_NS
+        elif isinstance(error, DamageError | EngineClosedError):
+            return  # the next entry needs another engine, or there is one already
+        elif isinstance(error, DatabaseError):
+            self._stop(error)
+        else:
+            self._stop(EngineError(f"could not write data: {error.strerror}"))
+
+    def take_cut(self) -> int:
+        """Up to where the log is to be cut now; 0: not at all."""
+        cut_to, self._cut_to = self._cut_to, 0
+        return cut_to
+
+    async def settled(self) -> None:
+        """Return when nothing of it is under way."""
+        await finished([self._task])
+
+    def kill(self) -> None:
+        """Stop at once."""
+        if self._task is not None:
+            self._task.cancel()

@@ -1,0 +1,53 @@
+"""One pass over the replicas of a node that have work, and one hand-over for all their syncs.
+
+The syncs run side by side, and their replicas go on together, so that their answers share frames too.
+Invariant: a pass begins only from the event loop, never amid other work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+from shardforge.ports import Blocking
+
+if TYPE_CHECKING:
+    from shardforge.shard.replica.replica import Replica
+
+
+class Passes:
+    """The passes of one node."""
+
+    def __init__(self, blocking: Blocking) -> None:
+        self._blocking = blocking
+        self._woken: dict[Replica, None] = {}
+        self._unsynced: dict[int, Replica] = {}
+
+    def wake(self, replica: Replica) -> None:
+        """Include a replica in the next pass."""
+        if not self._woken:
+            asyncio.get_running_loop().call_soon(self.run)
+        self._woken[replica] = None
+
+    def sync(self, replica: Replica, descriptor: int) -> None:
+        """Sync a replica's file at the end of the present pass."""
+        self._unsynced[descriptor] = replica
+
+    def run(self) -> None:
+        """Make a pass."""
+        woken, self._woken = self._woken, {}
+        for replica in woken:
+            try:
+                replica.pump()
+            except Exception as error:  # noqa: BLE001 - a listener to its failure has failed; the others go on
+                asyncio.get_running_loop().call_exception_handler({"message": "a pump has failed", "exception": error})
+        if self._unsynced:
+            files, self._unsynced = self._unsynced, {}
+            self._blocking.sync_files(list(files), partial(self._synced, files))
+
+    def _synced(self, files: dict[int, Replica], errors: dict[int, OSError]) -> None:
+        for descriptor, replica in files.items():
+            replica.synced(errors.get(descriptor))
+            self._woken[replica] = None
+        self.run()

@@ -1,0 +1,181 @@
+"""Reads of a replica's engine and row cache, for its leader and for a process that has the read index.
+
+Invariant: what is returned is right for the reader's timestamp if no pending commit hid it at that moment. The caller
+looks at `pending` first (rule R2); a follower has no pending commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+
+from shardforge.errors import QueryError
+from shardforge.ids import INFINITY, TxnId
+from shardforge.scheduler.yielding import preemptible, unbroken
+from shardforge.shard.locks.key_spans import PLACE_BYTES
+from shardforge.shard.locks.pending import Pending
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.command import Intent, KeyValue, decode_intent, intent_at
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine, Outline, Pair, Snapshot, Sparse
+from shardforge.storage.newest_cache import ABSENT, Entry
+from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
+
+
+class LargeRowError(Exception):
+    """The row takes long to read, which `read_slowly` does."""
+
+    def __init__(self, timestamp: int) -> None:
+        super().__init__(timestamp)
+        self.timestamp = timestamp
+        """The row's."""
+
+
+async def _version_at(view: Snapshot, key: bytes, timestamp: int) -> mvcc.Version | None:
+    return mvcc.version_at(view, key, timestamp)
+
+
+def _writer_of(engine: Engine, key: bytes) -> TxnId | None:
+    """The transaction that has an intent on a key. Nobody else runs meanwhile. Raises DamageError."""
+    intent = unbroken(intent_at, engine, key)
+    return None if intent is None else intent.txn
+
+
+def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
+    """The keys in order, those of one place together."""
+    runs: dict[bytes, list[bytes]] = {}
+    for key in sorted(keys):
+        runs.setdefault(key[:PLACE_BYTES], []).append(key)
+    return runs.values()
+
+
+def too_old() -> QueryError:
+    """72000: what a reader at its timestamp needs may have been removed."""
+    return QueryError(
+        "snapshot too old",
+        "72000",
+        detail="Row versions of that time may have been removed.",
+        hint="Run the transaction again. Old row versions are kept for storage.gc_retention_sec.",
+    )
+
+
+class ShardReader:
+    """One replica, for as long as it has this engine and this span."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.descriptor = replica.descriptor
+        self.engine = replica.engine
+        self.gaps = replica.gaps
+        self.writer_of = partial(_writer_of, self.engine)
+        self.pending = Pending(self.writer_of)
+        self._outline = Outline(self.engine)
+        self._cache = replica.cache
+
+    def is_current(self) -> bool:
+        """Whether the replica was not split, merged, replaced, removed or found damaged since."""
+        replica = self.replica
+        if replica.descriptor is not self.descriptor or replica.engine is not self.engine:
+            return False
+        return replica.failure is None and not replica.installing and self.engine.damage is None
+
+    def newest(self, key: bytes) -> Entry:
+        """Timestamp and value of the newest applied version; (0, None) if there is none."""
+        cache = self._cache
+        entry = cache.get(key)
+        if entry is None:
+            entry = mvcc.newest_entry(self._outline, key)
+            value = entry[1]
+            if value is not None and len(value) == STUB_BYTES and is_stub(value):
+                raise LargeRowError(entry[0])
+            cache.fill(key, entry, cache.writes)
+        return entry
+
+    async def read_slowly(self, key: bytes, timestamp: int) -> Entry:
+        """The version that a reader at `timestamp` sees, of a row that takes long to read; as of this call."""
+        cache, view = self._cache, self.engine.snapshot()
+        as_of = cache.writes
+        found = await preemptible(_version_at(view, key, timestamp))
+        entry = ABSENT if found is None else (found.timestamp, found.value)
+        if timestamp == INFINITY:
+            cache.fill(key, entry, as_of)
+        return entry
+
+    def changed_at(self, key: bytes) -> int:
+        """The timestamp of the newest applied version; 0 if there is none."""
+        try:
+            return self.newest(key)[0]
+        except LargeRowError as row:
+            return row.timestamp
+
+    def fetch(self, keys: Iterable[bytes]) -> None:
+        """Have the newest versions of many keys at hand for `newest`, where that is cheaper than one by one."""
+        cache, outline = self._cache, self._outline
+        for run in _runs([key for key in keys if cache.get(key) is None]):
+            versions = mvcc.newest_of_run(outline, run)
+            for key in run:
+                found = versions.get(key)
+                if found is None:
+                    cache.fill(key, ABSENT, cache.writes)
+                elif not is_stub(found.value):
+                    cache.fill(key, (found.timestamp, found.value), cache.writes)
+
+    def deletions(self, keys: Sequence[bytes]) -> dict[bytes, int] | None:
+        """When the rows of keys for new ones were deleted, as far as they had any.
+
+        None: a key has a row or a commit under way, or that cannot be told at once.
+        """
+        cache, outline = self._cache, self._outline
+        if self.pending.has_any(keys):
+            return None
+        deleted: dict[bytes, int] = {}
+        unknown: list[bytes] = []
+        for key in keys:
+            entry = cache.get(key)
+            if entry is None:
+                unknown.append(key)
+            elif entry[1] is not None:
+                return None
+            elif entry[0]:
+                deleted[key] = entry[0]
+        for run in _runs(unknown):
+            for key, found in mvcc.newest_of_run(outline, run).items():
+                if found.value is not None:
+                    return None
+                deleted[key] = found.timestamp
+        return deleted
+
+    def try_version(self, key: bytes, timestamp: int) -> Entry:
+        """The version in the engine as of `timestamp`."""
+        entry = self._cache.get(key) or self.newest(key)
+        if entry[0] <= timestamp:
+            return entry
+        found = mvcc.version_at(self.engine, key, timestamp)
+        return ABSENT if found is None else (found.timestamp, found.value)
+
+    def newest_in(self, start: bytes, end: bytes) -> list[Pair]:
+        """The newest applied rows of a span that has few."""
+        return [(key, value) for key, _, value in mvcc.scan(self.replica.engine, start, end, INFINITY)]
+
+    def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:
+        """The intents of a span in key order, or against it. It yields."""
+        for key, data in mvcc.intents(Sparse(self.engine), start, end, reverse=reverse):
+            intent = intent_at(self.engine, key) if is_stub(data) else decode_intent(data)
+            if intent is not None:  # else it has just become a version
+                yield key, intent
+
+
+def overlaid(rows: list[Pair], overlay: list[KeyValue], reached: bytes, reverse: bool) -> list[Pair]:
+    """The rows with what lies over them up to a bound, which is taken off the overlay. A None there hides a row."""
+    merged: list[Pair] = []
+    at = 0
+    while overlay and (overlay[-1][0] >= reached if reverse else overlay[-1][0] < reached):
+        key, value = overlay.pop()
+        while at < len(rows) and (rows[at][0] > key if reverse else rows[at][0] < key):
+            merged.append(rows[at])
+            at += 1
+        if at < len(rows) and rows[at][0] == key:
+            at += 1
+        if value is not None:
+            merged.append((key, value))
+    return merged + rows[at:]

@@ -1,0 +1,371 @@
+"""Rebuilds the damaged files of a running replica: its group notices nothing, and its clients wait for a moment.
+
+    data   another member's present state is fetched, brought up to date from the log here, and takes the engine's place
+    log    another segment begins; when the engine has what the older ones hold, these are removed
+
+What a voter has promised is in its log and in memory, so the replica keeps its place in the group. Where the repair
+fails or takes long, the group goes on without the replica, and gets a new one (`node.controller.replacement`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId
+from shardforge.raft.messages import Entry, EntryKind
+from shardforge.scheduler.waiting import finished, settle
+from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.disk.full_disk import is_damage
+from shardforge.shard.log.consensus import LogReader, encode_membership, found
+from shardforge.shard.log.log import ShardLog
+from shardforge.shard.replica.context import ReplicaContext
+from shardforge.shard.replica.machine import StateMachine
+from shardforge.shard.state.command import Applied, Command, applied_of, decode, is_split, may_ingest
+from shardforge.shard.state.past_outcomes import changes_rows_only
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, EngineError
+from shardforge.storage.files import NoSpaceError
+
+if TYPE_CHECKING:
+    from shardforge.shard.replica.replica import Replica
+
+SECONDS_MAX: Final = 5.0
+"""If a repair takes longer, another replica takes this one's place. Readers of damaged data wait for twice as long."""
+FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
+"""The limit for one attempt, which may wait for an entry that never comes: the node was cut off meanwhile."""
+LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
+"""How long a damaged log is kept for members that lack some of it: they can be sent all data."""
+AGAIN_SECONDS: Final = 0.2
+REPLAYED_BYTES: Final = 1 << 20
+"""This many bytes are replayed before the repair yields."""
+
+_log = logging.getLogger("shardforge.shard")
+
+
+class Repair:
+    """The repair of one replica's files."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        log: ShardLog,
+        reader: LogReader,
+        context: ReplicaContext,
+        replaced: Callable[[], None],
+    ) -> None:
+        """`replaced` is called when another engine, durable as it is, has taken the damaged one's place."""
+        self._replica = replica
+        self._log = log
+        self._reader = reader
+        self._with = context
+        self._replaced = replaced
+        self._since: float | None = None
+        """When the damage was met that is being repaired."""
+        self._task: asyncio.Task[None] | None = None
+        self._leaps = False
+        """Whether the pump itself brings another state."""
+        self._staged: Engine | None = None
+        """Another member's state, to be taken by the pump."""
+        self._taken: asyncio.Future[Engine] | None = None
+        """The damaged engine, when that has happened."""
+        self._older = 0
+        """The newest entry of the segments that are to be removed."""
+
+    # ---- when ------------------------------------------------------------------------------------
+
+    def begin(self) -> bool:
+        """Begin to repair what is damaged, or go on; whether that may still succeed before readers have to give up."""
+        replica = self._replica
+        if replica.failure is not None or replica.files.damage is not None or not self._may_fetch():
+            return False
+        now = self._with.clock.monotonic_ns() / 1e9
+        if self._since is None:
+            self._since = now
+        if self._task is None and not self._leaps and replica.engine.damage is not None:
+            self._task = asyncio.create_task(self._fetch(), name=f"repair-{replica.id}")
+        replica.wake()
+        return now - self._since < SECONDS_MAX
+
+    def _may_fetch(self) -> bool:
+        """Whether another node can have the state, and send it in time."""
+        size_max = self._with.options.snapshot_rate * SECONDS_MAX / 2
+        return not self._replica.only_copy and self._replica.size_bytes <= size_max
+
+    @property
+    def due(self) -> bool:
+        """Whether `work` may have something to do between two entries."""
+        return self._staged is not None or (self._since is not None and self._log.damage is not None)
+
+    @property
+    def needs_log(self) -> bool:
+        """Whether a state is on its way here from which the log is to go on."""
+        return self._task is not None
+
+    async def work(self) -> None:
+        """Do what the pump alone may do."""
+        if self._staged is not None:
+            await self._take_engine(self._staged)
+        if self._log.damage is not None:
+            await self._renew_log(self._log.damage)
+        if self._replica.damage is None:
+            self._since = None
+
+    # ---- data ------------------------------------------------------------------------------------
+
+    async def write(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Do work of the pump that writes to the engine, and again if that has to be mended first."""
+        try:
+            await work()
+        except (DamageError, NoSpaceError, OSError) as error:
+            damaged = is_damage(error)
+        else:
+            return
+        await self.write_again(work, damaged)
+
+    async def write_again(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
+        """Begin failed work again when there is room, or with an engine that is whole."""
+        if not damaged:
+            await self._replica.room.found_for(partial(self.resume, work))
+            return
+        with suppress(DamageError):
+            await self.renew_engine()
+            await work()
+            return
+        await self.leap()  # what it reads is damaged too
+        await work()
+
+    async def _fetch(self) -> None:
+        """Fetch a state until one has taken the damaged engine's place."""
+        replica, blocking = self._replica, self._with.blocking
+        while replica.engine.damage is not None:
+            try:
+                async with asyncio.timeout(FETCH_SECONDS_MAX):
+                    staged = await self._fetched()
+                self._taken = asyncio.get_running_loop().create_future()
+                self._staged = staged
+                replica.wake()
+                damaged = await self._taken
+            except (DatabaseError, OSError) as error:  # a timeout is one
+                _log.info("shard %d: its data are still damaged: %s", replica.id, error)
+                await self._with.clock.sleep(AGAIN_SECONDS)
+            else:
+                await blocking.run(damaged.close)  # readers go on with the files that they have open, or ask again
+        self._task = None
+        replica.wake()  # the log may be cut again
+
+    async def _fetched(self) -> Engine:
+        """Rebuild this replica's engine from another member's state. Raises DatabaseError."""
+        replica, files, blocking = self._replica, self._replica.files, self._with.blocking
+        staged = await blocking.run(files.stage)
+        try:
+            await self._with.fetch.present(self._others(), replica.id, staged)
+            state = applied_of(staged)
+            await self._applied(state.index)
+            if self._log.term(state.index) != state.term:
+                raise DamageError("the log does not go on from what another node has")
+            await self._replay(staged)
+        except BaseException:
+            await blocking.run(partial(files.drop, staged))
+            raise
+        return staged
+
+    def _others(self) -> Sequence[NodeId]:
+        """The nodes that may have the same data, the leader last: it has enough to do."""
+        replica = self._replica
+        members = {NodeId(node) for node in (*replica.members.voters, *replica.members.learners)}
+        return sorted(members - {self._with.node}, key=lambda node: (node == replica.lead, node))
+
+    async def _applied(self, index: int) -> None:
+        """Return when an entry is applied here."""
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if self._replica.when_applied(index, partial(settle, waiter, None)):
+            await waiter
+
+    async def _take_engine(self, staged: Engine) -> None:
+        """Go on with a fetched state. The pump calls it: nothing is applied meanwhile."""
+        replica, taken = self._replica, self._taken
+        assert taken is not None, "somebody has fetched it"
+        self._staged = None
+        damage = replica.engine.damage or DamageError("data are damaged")
+        try:
+            await self._replay(staged)
+            await replica.room.found_for(
+                lambda: self._with.blocking.run(partial(replica.files.replace, staged, replica.engine))
+            )
+        except DamageError as error:
+            await self._with.blocking.run(partial(replica.files.drop, staged))
+            if not taken.done():
+                taken.set_exception(error)
+            return
+        replica.engine.exchange(staged)
+        self._finish(damage)
+        settle(taken, staged)
+
+    def _finish(self, damage: DamageError) -> None:
+        self._since = None
+        self._replaced()
+        self._replica.files.tell(f"{damage.message}. All data of the shard were copied from another node")
+
+    async def leap(self) -> None:
+        """Go on with another member's state, though it has entries that are still to be applied here.
+
+        The pump calls it when what it has to apply rests on damaged data: it cannot wait for `_fetch`.
+        Raises: DamageError when there is no such state, or when nobody can tell what became of those entries.
+        """
+        replica, blocking, damage = self._replica, self._with.blocking, self._replica.engine.damage
+        await self.close()
+        if damage is None or not self._may_fetch():
+            raise damage or DamageError("data is damaged")
+        self._leaps = True
+        staged = await blocking.run(replica.files.stage)
+        try:
+            async with asyncio.timeout(SECONDS_MAX):
+                await self._with.fetch.present(self._others(), replica.id, staged)
+            reached = applied_of(staged)
+            if reached.index <= replica.applied:
+                await self._replay(staged)
+            entries = self._ahead(reached)
+            await blocking.run(partial(replica.files.replace, staged, replica.engine))
+        except (DatabaseError, OSError) as error:
+            await blocking.run(partial(replica.files.drop, staged))
+            _log.info("shard %d: no other node has its data: %s", replica.id, error)
+            raise damage from None
+        finally:
+            self._leaps = False
+        replica.engine.exchange(staged)
+        replica.skip(entries)
+        self._finish(damage)
+        await blocking.run(staged.close)
+
+    async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
+        """Let the pump install a snapshot. That repairs damaged data, and skips the entries that `_fetch` waits for."""
+        damage, self._leaps = self._replica.engine.damage, True
+        try:
+            await self.close()
+            await install()
+        finally:
+            self._leaps = False
+        if damage is not None:
+            self._finish(damage)
+
+    def _ahead(self, reached: Applied) -> Sequence[Entry]:
+        """The entries that a state has and this replica has not applied. Raises DamageError."""
+        replica = self._replica
+        if reached.index <= replica.applied:
+            return ()
+        if self._log.term(reached.index) != reached.term:
+            raise DamageError("the log does not go on from what another node has")
+        entries = self._reader.entries(replica.applied + 1, reached.index + 1, 1 << 62)
+        if replica.sealed or not changes_rows_only(entries):
+            raise DamageError("what another node has was changed in more than rows")
+        return entries
+
+    async def resume(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Do work again that found the disk full, with another engine if a flush without room has stopped this one."""
+        try:
+            self._replica.engine.write_rate()
+        except NoSpaceError:
+            await self._renew_after_full_disk()
+        await work()
+
+    async def _renew_after_full_disk(self) -> None:
+        try:
+            await self.renew_engine()
+        except DamageError as error:  # the log has a split: the replica stops, and replays it when it is opened again
+            raise EngineError(f"could not write data: the disk was full ({error.message})", "53100") from error
+
+    async def renew_engine(self) -> None:
+        """Have an engine again that takes writes: RocksDB takes none after it met damage, or a full disk.
+
+        After damage the new one rewrites no files. It has from the log what the old one had only in memory.
+        Readers notice nothing.
+        Raises: DamageError when the log is damaged too, or what is missing includes a split.
+        """
+        replica, blocking = self._replica, self._with.blocking
+        fresh = await blocking.run(partial(replica.files.renew, replica.engine))
+        try:
+            found(fresh, self._log, replica.descriptor.voters)  # it has nothing before its first flush
+            await self._replay(fresh)
+        except BaseException:
+            await blocking.run(fresh.close)
+            raise
+        replica.engine.exchange(fresh)
+        await blocking.run(fresh.close)
+        why = "a flush found no room" if replica.engine.damage is None else "a compaction met damage"
+        _log.info("shard %d: %s; its engine was opened again", replica.id, why)
+
+    async def _replay(self, engine: Engine) -> None:
+        """Apply to an older state of this replica everything that it has applied since."""
+        replica = self._replica
+        replay = StateMachine(replica.descriptor, replica.files, self._with, (engine, self._log))
+        replay.state = applied_of(engine)
+        try:
+            if replay.applied < self._log.base_index:
+                raise DamageError("the log does not go back to what another node has")
+            if replica.descriptor.absorbed and mvcc.description(engine) is None:
+                raise DamageError("the shard has grown since")  # the older state does not tell the span that it had
+            while replay.applied < replica.applied:
+                entries = self._reader.entries(replay.applied + 1, replica.applied + 1, REPLAYED_BYTES)
+                if not entries or any(is_split(entry.data) for entry in entries):
+                    raise replica.engine.damage or DamageError("data is damaged")
+                for entry in entries:
+                    await self._apply_again(replay, entry)
+                await yield_now()
+        finally:
+            self._with.cache_memory.leave(replay.cache)
+
+    async def _apply_again(self, replay: StateMachine, entry: Entry) -> None:
+        """Apply an entry that was applied here before. A change of members was followed by no other one since."""
+        application = replay._application(entry.term)
+        commands: Sequence[Command] = ()
+        if entry.kind is EntryKind.CONF_CHANGE:
+            application.batch.append(mvcc.put_membership(encode_membership(self._replica.members)))
+        elif entry.data:
+            commands = decode(entry.data)
+        if may_ingest(entry.data):
+            await replay._link_files(entry.term, commands)
+        replay._carry_out(application, entry.index, commands)
+
+    # ---- log -------------------------------------------------------------------------------------
+
+    async def _renew_log(self, why: DamageError) -> None:
+        """Write to another segment, and remove the older ones as soon as nobody needs them. The pump calls it."""
+        replica, log, blocking = self._replica, self._log, self._with.blocking
+        if not self._older:
+            await replica.room.found_for(lambda: blocking.run(log.begin_segment))
+            self._older = log.last_index
+        older, now = self._older, self._with.clock.monotonic_ns() / 1e9
+        lag = replica.is_leader and min(replica.followers().values(), default=older) < older
+        lag = lag and now - (self._since or now) < LAG_SECONDS_MAX
+        if replica.applied < older or lag or replica.engine.damage is not None or self._with.keeps_logs():
+            return  # the host asks again
+        try:
+            await replica.room.found_for(lambda: blocking.run(replica.engine.flush))
+        except DamageError:
+            return  # the data are to be repaired first
+        await replica.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, older)))
+        log.damage, self._older = None, 0
+        replica.files.tell(f"{why.message}. The data have what was in it, so it was removed")
+
+    # ---- its end ---------------------------------------------------------------------------------
+
+    def kill(self) -> None:
+        """Stop at once."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def close(self) -> None:
+        """Stop, and release what was fetched."""
+        self.kill()
+        await finished([self._task])
+        self._task = None
+        if self._staged is not None:
+            staged, self._staged = self._staged, None
+            await self._with.blocking.run(partial(self._replica.files.drop, staged))

@@ -1,0 +1,255 @@
+"""The sleeping groups of one node, and the beats between nodes that stand for their heartbeats.
+
+    leader's node    BEAT(sent_at, run, [(shard, term, last index), ...])  ->
+                     <-  ECHO(sent_at, run, [refused shard, ...])             follower's node
+
+Every beat names all groups, so beats and echoes may be lost, repeated and overtaken. `raft.sleep` has the rules.
+Invariant: each group that a beat names, and its echo does not refuse, has the promise that a heartbeat would have got.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.ports import Clock
+from shardforge.raft import sleep as rules
+from shardforge.raft.messages import Message, MessageKind
+from shardforge.raft.surroundings import Surroundings
+from shardforge.shard.log.consensus import Timing
+from shardforge.shard.transport.peers import Peers
+from shardforge.shard.transport.wire import decode, encode
+
+if TYPE_CHECKING:
+    from shardforge.shard.replica.member import GroupMember
+
+IDLE_US: Final = 2_000_000
+"""A leader falls asleep so long after its last entry, or after it was woken."""
+WAKES_A_TICK: Final = 6
+"""So many followers of a lost node wake at a time. More elections at once would delay each other's votes."""
+PATIENCE: Final = 4 / 3
+"""A node counts as lost after so many election timeouts: the mean time until one of two ticking followers stands."""
+
+_NAMED: Final = msgspec.msgpack.Decoder(list[tuple[ShardId, int, int]])
+_REFUSED: Final = msgspec.msgpack.Decoder(list[ShardId])
+_NONE: Final = encode([])
+
+
+class _Link:
+    """The sleeping groups that one node leads and another one follows, as either of the two sees them."""
+
+    def __init__(self) -> None:
+        self.members: dict[ShardId, GroupMember] = {}
+        self.named = b""
+        """The list of a beat that names exactly these groups; empty after a change."""
+        self.beat_us = 0
+        """From when the usual promise counts. At the leader: when the newest beat that has an echo was sent."""
+        self.longer_us = 0
+        """At the leader: by how much the promise of that echo is longer."""
+        self.silent_ticks = 0
+        self.lost = False
+        """Whether the followers suspect the leader's node."""
+        self.waited_ticks = 0
+        """For how long they have waited for the meta shard's election since."""
+
+
+class Sleep:
+    """Puts a node's replicas to sleep, keeps their leases and promises meanwhile, and wakes them."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        peers: Peers,
+        clock: Clock,
+        timing: Timing,
+        surroundings: Surroundings,
+        find: Callable[[ShardId], GroupMember | None],
+    ) -> None:
+        self.led_since_us: dict[ShardId, int] = {}
+        """When each sleeping leader fell asleep."""
+        self.lone: set[ShardId] = set()
+        """The sleeping leaders that are their groups' only voters. Their reads ask for no lease."""
+        self.changes = 0
+        """How often a replica has fallen asleep or woken."""
+        self._node = node
+        self._peers = peers
+        self._clock = clock
+        self._timing = timing
+        self._surroundings = surroundings
+        self._find = find
+        self._run = clock.wall_us()
+        """An echo for an earlier process of this node has a time of another clock, and other groups."""
+        self._owes_beats = False
+        self._followers: dict[int, _Link] = {}
+        self._leaders: dict[int, _Link] = {}
+
+    def _now_us(self) -> int:
+        return self._clock.monotonic_ns() // 1000
+
+    def take(self, message: Message) -> None:
+        """Take a beat or an echo. Raises NetworkError if it cannot be read."""
+        if message.kind is MessageKind.BEAT:
+            self._on_beat(message)
+        elif message.index == self._run:
+            self._on_echo(message)
+
+    def wake(self, member: GroupMember) -> None:
+        """Let a sleeping replica tick again."""
+        raft, shard = member.raft, member.id
+        if shard in self.led_since_us:
+            self.extend_lease(member)
+            rules.wake_leader(raft)
+            del self.led_since_us[shard]
+            self.lone.discard(shard)
+            _unlink(self._followers, shard)
+        else:
+            link = self._leaders[raft.lead]
+            rules.wake_follower(raft, link.beat_us, link.silent_ticks)
+            if link.lost:
+                rules.stand_in_line(raft, shard)
+            _unlink(self._leaders, shard)
+        member.asleep = False
+        self.changes += 1
+
+    def _send(self, kind: MessageKind, to: int, run: int, sent_at: int, shards: bytes, longer_us: int = 0) -> None:
+        message = Message(kind, to, self._node, index=run, context=shards, sent_at=sent_at, longer_us=longer_us)
+        self._peers.add(META_SHARD, [message])
+
+    # ---- as the leader's node --------------------------------------------------------------------
+
+    def beat(self, awake: Iterable[GroupMember], *, still: bool) -> None:
+        """Send a round of beats, and let the idle leaders among these replicas fall asleep.
+
+        A `still` node needs no leases, so it leaves every second round out. Its followers are patient enough for that.
+        """
+        now_us = self._now_us()
+        self._owes_beats = still and not self._owes_beats
+        if not self._owes_beats:
+            self._send_beats(now_us)
+        silent_before_us = now_us - 1000 * self._timing.tick_ms * self._timing.election_ticks
+        for member in awake:
+            idle = member.id != META_SHARD and member.is_leader and member.idle_us(now_us) >= IDLE_US
+            if idle and rules.leader_may_sleep(member.raft, silent_before_us):
+                member.asleep, self.led_since_us[member.id] = True, now_us
+                self.changes += 1
+                if member.alone:
+                    self.lone.add(member.id)
+                for node in sorted(member.raft.tracker.progress.keys() - {self._node}):
+                    link = self._followers.setdefault(node, _Link())
+                    link.members[member.id], link.named = member, b""
+
+    def catch_up(self) -> None:
+        """Somebody needs a lease: send the round that was left out, if any."""
+        if self._owes_beats:
+            self._owes_beats = False
+            self._send_beats(self._now_us())
+
+    def _send_beats(self, now_us: int) -> None:
+        for node, link in self._followers.items():
+            link.named = link.named or encode([_name_for(node, member) for member in link.members.values()])
+            self._send(MessageKind.BEAT, node, self._run, now_us, link.named)
+
+    def _on_echo(self, echo: Message) -> None:
+        link = self._followers.get(echo.sender)
+        if link is None:
+            return
+        for shard in decode(echo.context, _REFUSED):  # first, so that the echo does not count for them
+            if shard in link.members:
+                link.members[shard].rouse()
+        link.silent_ticks = 0
+        if echo.sent_at > link.beat_us:
+            link.beat_us, link.longer_us = echo.sent_at, echo.longer_us
+
+    def extend_lease(self, member: GroupMember) -> None:
+        """Count the echoes for a sleeping leader. Only the beats that were sent in its sleep have named it."""
+        since_us = self.led_since_us[member.id]
+        for node, known in member.raft.tracker.progress.items():
+            if node != self._node and (link := self._followers[node]).beat_us > since_us:
+                member.raft.take_promise(known, link.beat_us, link.longer_us)
+
+    def tick_leaders(self) -> None:
+        """Wake the leaders that silent nodes leave without a quorum, so that they step down."""
+        timeout = self._surroundings.election_ticks(self._timing.election_ticks)
+        for link in list(self._followers.values()):
+            link.silent_ticks += 1
+            if link.silent_ticks % timeout == 0:
+                silent = {node for node, one in self._followers.items() if one.silent_ticks >= timeout}
+                for member in list(link.members.values()):
+                    if not rules.has_quorum_without(member.raft, silent):
+                        member.rouse()
+
+    # ---- as the follower's node ------------------------------------------------------------------
+
+    def _on_beat(self, beat: Message) -> None:
+        link, refused = self._leaders.get(beat.sender) or _Link(), _NONE
+        link.lost, link.waited_ticks = False, 0
+        if beat.context != link.named:
+            refused = encode(self._follow(beat, link))
+            link.named = beat.context if refused == _NONE else b""
+        now_us = self._now_us()
+        longer_us = self._surroundings.lengthen(beat.sender, now_us + self._timing.election_timeout_us)
+        link.beat_us, link.silent_ticks = max(link.beat_us, now_us + longer_us), 0
+        self._send(MessageKind.ECHO, beat.sender, beat.index, beat.sent_at, refused, longer_us)
+
+    def _follow(self, beat: Message, link: _Link) -> list[ShardId]:
+        """Let only those followers of a node sleep that its beat names. Return the shards that cannot."""
+        sleeping: dict[ShardId, GroupMember] = {}
+        refused = []
+        for shard, term, index in decode(beat.context, _NAMED):
+            member = self._find(shard)
+            if member and member.failure is None and rules.follower_may_sleep(member.raft, beat.sender, term, index):
+                self.changes += not member.asleep
+                sleeping[shard], member.asleep = member, True
+            else:
+                refused.append(shard)
+        for member in [one for shard, one in link.members.items() if shard not in sleeping]:
+            member.rouse()
+        if sleeping:
+            link.members, self._leaders[beat.sender] = sleeping, link
+        return refused
+
+    def lose(self, node: NodeId) -> None:
+        """The connection from a node has broken, as when its process has ended."""
+        if node in self._leaders:
+            self._leaders[node].lost = True
+
+    @property
+    def hurries(self) -> bool:
+        """Whether followers of a lost node wait to be woken."""
+        return any(link.lost for link in self._leaders.values())
+
+    def tick_followers(self) -> None:
+        """Wake some followers of each lost node, once their promise has ended; first those that stand first."""
+        for link in list(self._leaders.values()):
+            link.silent_ticks += 1
+            link.lost |= link.silent_ticks >= PATIENCE * self._timing.election_ticks
+            if link.lost and self._now_us() >= link.beat_us + self._timing.election_timeout_us:
+                if self._waits_for_meta(link):
+                    link.waited_ticks += 1
+                    continue
+                line = sorted(link.members.values(), key=lambda one: rules.place_in_line(one.raft, one.id))
+                for member in line[:WAKES_A_TICK]:
+                    member.rouse()
+
+    def _waits_for_meta(self, link: _Link) -> bool:
+        """No new leader serves without a timestamp. So many elections give way to the meta shard's for a while."""
+        meta = self._find(META_SHARD)
+        if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:
+            return False
+        return meta.lead is None or (meta.hurries and not meta.is_leader) or meta.state.term != meta.term
+
+
+def _name_for(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:
+    """A member that lags gets the index 0, which it refuses. So its return wakes the leader."""
+    return leader.id, leader.term, leader.last_index if rules.is_caught_up(leader.raft, node) else 0
+
+
+def _unlink(links: dict[int, _Link], shard: ShardId) -> None:
+    for node, link in list(links.items()):
+        if link.members.pop(shard, None) is not None:
+            link.named = b""
+            if not link.members:
+                del links[node]

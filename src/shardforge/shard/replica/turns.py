@@ -1,0 +1,126 @@
+"""When the replicas of a node make log entries of their queued commands: all in one turn.
+
+An entry costs its write, sync, messages and engine batch whatever it holds. So turns keep a gap while the core is full
+(`pacing`). The entries of a turn share one frame to each other node, and their syncs begin together.
+
+Invariant: without a gap a turn waits for no timer, but only while each iteration of the loop brings more commands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from shardforge.ports import Clock
+from shardforge.shard.replica.pacing import (
+    STEP_NS,
+    TICK_NS,
+    UNPACED_NS,
+    VAIN_WAITS_MAX,
+    is_late,
+    next_gap_ns,
+    skips_turn,
+)
+
+if TYPE_CHECKING:
+    from shardforge.shard.replica.replica import Replica
+
+PATIENCE_NS: Final = 2_000_000
+"""Commands that keep coming put a turn off until it has been wanted for so long."""
+
+
+class Turns:
+    """The turns of one node."""
+
+    def __init__(self, clock: Clock, make_entries: Callable[[], None]) -> None:
+        self.on_turn: Callable[[], None] = lambda: None
+        """It is called when a turn begins, and may still queue commands for it."""
+        self.is_alone: Callable[[], bool] = lambda: False
+        """Whether the process knows of no other."""
+        self.gap_ns = 0
+        self._several_entries = False
+        """Whether a turn since the last tick had commands of several shards."""
+        self._clock = clock
+        self._make_entries = make_entries
+        self._replicas: dict[Replica, int] = {}
+        """Those with queued commands, and since when the first of these may have waited."""
+        self._wanted = self._open = self._late_company = False
+        self._wanted_ns = self._turn_ns = self._tick_ns = self._vain_waits = 0
+        self._commands = self._commands_before = 0
+        """How many have wanted the next turn, and the last one."""
+        self._reading = (0, 0)
+        """When the busy time was last read, and how much it was."""
+
+    def want(self) -> None:
+        """Have a turn begin soon."""
+        self._commands += 1
+        if not self._wanted:
+            self._wanted, self._wanted_ns = True, self._clock.monotonic_ns()
+            asyncio.get_running_loop().call_soon(self._consider, 0)
+        elif not self._late_company:
+            self._late_company = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
+
+    def join(self, replica: Replica) -> None:
+        """A replica has queued a command."""
+        self._replicas.setdefault(replica, self._turn_ns - self.gap_ns if self._open else self._turn_ns)
+        if not self._open:
+            self.want()
+
+    def reopen(self) -> None:
+        """Let commands join the last turn, until `release`: their timestamps have come."""
+        self._open = True
+
+    def release(self) -> None:
+        """Let the replicas make their entries."""
+        replicas, self._replicas, self._open = self._replicas, {}, False
+        self._several_entries = self._several_entries or len(replicas) > 1
+        sizes = {replica: replica.queued_bytes() for replica in replicas} if self.gap_ns and len(replicas) > 1 else {}
+        largest = max(sizes.values()) if sizes else 0
+        for replica, since_ns in replicas.items():
+            if sizes and skips_turn(self.gap_ns, self._turn_ns - since_ns, sizes[replica], largest):
+                self._replicas[replica] = since_ns
+            else:
+                replica.take_turn()
+        if self._replicas and not self._wanted:
+            self.want()
+
+    def _consider(self, seen: int) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if now_ns - self._tick_ns >= TICK_NS:
+            self._tick(now_ns)
+        left_ns = self._turn_ns + self.gap_ns - now_ns
+        if left_ns * 2 > STEP_NS:  # timers count whole milliseconds
+            asyncio.get_running_loop().call_later(left_ns / 1e9, self._end_gap)
+        elif self._commands > seen and now_ns - self._wanted_ns < PATIENCE_NS:
+            asyncio.get_running_loop().call_soon(self._consider, self._commands)
+        else:
+            self._begin()
+
+    def _tick(self, now_ns: int) -> None:
+        share = 0.0
+        # One entry without any message costs less than the idle time of a gap.
+        is_costly, self._several_entries = self._several_entries or not self.is_alone(), False
+        if (
+            is_costly and self._late_company
+        ):  # else the share does not matter, and a lone client is spared the system calls
+            before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
+            share = (self._reading[1] - before[1]) / (now_ns - before[0])
+        self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)
+        self._tick_ns, self._late_company = now_ns, False
+
+    def _end_gap(self) -> None:
+        self._vain_waits = self._vain_waits + 1 if self._commands == self._commands_before else 0
+        if self._vain_waits >= VAIN_WAITS_MAX:
+            self.gap_ns, self._tick_ns = 0, self._clock.monotonic_ns() + UNPACED_NS
+        self._begin()
+
+    def _begin(self) -> None:
+        self._wanted, self._open, self._turn_ns = False, True, self._clock.monotonic_ns()
+        self._commands_before, self._commands = self._commands, 0
+        try:
+            self.on_turn()
+        finally:
+            if self._open:
+                self.release()
+        self._make_entries()

@@ -1,0 +1,505 @@
+"""Applies an entry's commands to the engine.
+
+Applying an entry makes one engine batch, with the applied index inside. `apply` is a pure function of (engine, entry):
+every replica, and every replay after a crash, comes to the same batch and the same outcomes.
+
+A command that names the term of its pending commits is refused in an entry of any other term (rule R1): the leader
+that checked it is not the one that ordered it. In a shard that was split, one with a key outside the span is
+refused as well: it was meant for what is another shard by then. Within a Run of an old log, a command names the
+Run's `merge_attempt` instead.
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.state.command import (
+    NOTHING_APPLIED,
+    WINDOW_RECORD,
+    AbortRecord,
+    Absorb,
+    Applied,
+    Assemble,
+    BeginMerge,
+    Clear,
+    Collect,
+    Command,
+    Commit,
+    CommitEach,
+    CommitRecord,
+    Enrol,
+    Forget,
+    Fragment,
+    Ingest,
+    Intent,
+    KeyValue,
+    Link,
+    Merge,
+    Miss,
+    Outcome,
+    Piece,
+    Prepare,
+    PrepareFile,
+    Record,
+    Resolve,
+    Run,
+    Seal,
+    Split,
+    Window,
+    decode_intent,
+    decode_record,
+    encode_applied,
+    encode_intent,
+    file_name,
+)
+from shardforge.shard.state.description import put_description
+from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine, Outline, Write
+
+_encoder = msgspec.msgpack.Encoder()
+
+ABSORBED_KEPT = 100
+"""A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
+RESOLVED_BYTES_MANY = 4096
+REFUSED_KEPT = 100_000
+"""The applied state names the refused ones among so many commands of Runs."""
+
+Prepared: TypeAlias = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
+"""Knows a transaction's intents in a shard without reading them, or nothing of it."""
+
+
+def nothing_prepared(_: TxnId) -> None:
+    """Know of no transaction's intents."""
+
+
+def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
+    """The descriptor of a shard after a Merge."""
+    absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_KEPT:]
+    span = shard.span.joined(command.span)
+    return replace(shard, span=span, epoch=command.epoch, absorbed=absorbed)
+
+
+class Application:
+    """One entry being applied: the engine batch it makes, and what readers must learn from it.
+
+    `intents` and `records` hold what earlier commands of the same entry wrote, which the engine does not
+    show yet.
+    """
+
+    __slots__ = (
+        "_intents",
+        "_named",
+        "_prepared",
+        "_reader",
+        "_records",
+        "_term",
+        "_within",
+        "ahead",
+        "assembled",
+        "batch",
+        "cleared",
+        "divided",
+        "files",
+        "gc_threshold",
+        "has_pieces",
+        "ledger",
+        "merge_attempt",
+        "merged",
+        "number",
+        "promised",
+        "refused",
+        "removed",
+        "sealed",
+        "shard",
+        "versions",
+    )
+
+    def __init__(
+        self,
+        reader: Engine,
+        term: int,
+        prepared: Prepared = nothing_prepared,
+        shard: ShardDescriptor | None = None,
+        before: Applied = NOTHING_APPLIED,
+        *,
+        sealed: bool = False,
+    ) -> None:
+        """`prepared` may know a transaction's intents without reading them: they must be the same."""
+        self.shard = shard
+        """The shard's descriptor as of this entry; None accepts any key."""
+        # Where the shard never had another span, no key is of another.
+        self._within = None if shard is None or shard.epoch == 1 else shard.span
+        self.sealed = sealed
+        """Whether it is sealed, with this entry."""
+        self.merged = False
+        """Whether this entry made another one a part of it."""
+        self.divided: list[Write] | None = None
+        """The writes that a Split of this entry adds to the batch; None: it is refused."""
+        self._reader = reader
+        self._prepared = prepared
+        self._term = self._named = term
+        self.merge_attempt, self.number, self.refused = before.merge_attempt, before.number, before.refused
+        self._intents: dict[bytes, bytes | None] = {}
+        self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
+        self.batch: list[Write] = []
+        self.cleared: list[tuple[bytes, bytes]] = []
+        """Spans of the engine to be emptied before the batch is written; to do so again changes nothing."""
+        self.files: list[Ingest] = []
+        """The files to link into the engine before the batch is written. Linking them again changes nothing."""
+        self.has_pieces = False
+        self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
+        self.ahead: list[Fragment] = []
+        """The fragments that the engine may write ahead."""
+        self.assembled: list[tuple[bytes, bytes]] = []
+        """Keys whose new value may be a stub in `versions`, each with the engine's key that was written ahead for."""
+        self.gc_threshold = Timestamp(0)
+        """The new value of `mvcc.gc_threshold`, if this entry changes it."""
+        self.removed: list[Sequence[bytes]] = []
+        """Engine keys that it removes from files, each list of one kind."""
+        self.promised = 0
+        """The change, in bytes, of what later entries are sure to write: the values of intents."""
+        self.ledger: Ledger | None = None
+        """The new ledger, if this entry changes it."""
+
+    def begin_entry(self, term: int) -> None:
+        """The commands from here on are of another entry."""
+        self._term = self._named = term
+
+    def apply(self, command: Command) -> Outcome:
+        """Add the command's effect to the batch."""
+        if self.sealed and not isinstance(command, Seal | BeginMerge | Run):
+            return Outcome.REFUSED
+        return _APPLY[type(command)](self, command)
+
+    def finish(self, index: int) -> list[Write]:
+        """The batch, with the applied state in it."""
+        # RocksDB copies a batch when it grows, so what is small comes before a large value.
+        self.batch.insert(0, mvcc.put_applied(encode_applied(self.state(index))))
+        return self.batch
+
+    def state(self, index: int) -> Applied:
+        """The applied state as of the entry at `index`."""
+        return Applied(index, self._term, self.merge_attempt, self.number, self.refused)
+
+    def _holds(self, writes: Sequence[KeyValue]) -> bool:
+        if self._within is None:
+            return True
+        start, end = self._within.start, self._within.end
+        return all(start <= key < end for key, _ in writes)
+
+    def _commit(self, command: Commit) -> Outcome:
+        if command.term != self._named or not self._holds(command.writes):
+            return Outcome.REFUSED
+        self._put_versions(command.writes, command.timestamp)
+        return Outcome.APPLIED
+
+    def _commit_each(self, command: CommitEach) -> Outcome:
+        if command.term != self._named or not self._holds(command.writes):
+            return Outcome.REFUSED
+        timestamps = command.timestamps
+        for place, (key, value) in enumerate(command.writes):
+            self.batch.append(mvcc.put_version(key, timestamps[place], value))
+            self.versions.append((key, timestamps[place], value))
+        self.batch.append(command.receipt)
+        return Outcome.APPLIED
+
+    def _prepare(self, command: Prepare) -> Outcome:
+        if command.term != self._named or not self._holds(command.writes):
+            return Outcome.REFUSED
+        txn, timestamp, floor = command.txn, command.timestamp, command.floor
+        for key, value in command.writes:
+            data = encode_intent(Intent(txn, timestamp, floor, command.anchor, value))
+            self._intents[key] = data
+            self.batch.append(mvcc.put_intent(key, data))
+            self.promised += len(value or b"")
+        return Outcome.APPLIED
+
+    def _commit_record(self, command: CommitRecord) -> Outcome:
+        if command.term != self._named or not self._holds(command.writes):
+            return Outcome.REFUSED
+        if not self._holds(((command.anchor, None),)):
+            return Outcome.REFUSED
+        if self._record(command.anchor, command.txn) is not None:
+            return Outcome.REFUSED
+        self._put_record(command.anchor, command.txn, Record(command.timestamp, command.participants))
+        self._put_versions(command.writes, command.timestamp)
+        return Outcome.APPLIED
+
+    def _abort_record(self, command: AbortRecord) -> Outcome:
+        if not self._holds(((command.anchor, None),)):
+            return Outcome.REFUSED
+        if self._record(command.anchor, command.txn) is not None:
+            return Outcome.REFUSED
+        self._put_record(command.anchor, command.txn, Record(Timestamp(0)))
+        return Outcome.APPLIED
+
+    def _prepare_file(self, command: PrepareFile) -> Outcome:
+        if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
+            return Outcome.REFUSED
+        intent = Intent(command.txn, command.timestamp, command.floor, command.anchor, None, command.pieces)
+        data = self._intents[command.first] = encode_intent(intent)
+        self.batch.append(mvcc.put_intent(command.first, data))
+        return Outcome.APPLIED
+
+    def _resolve(self, command: Resolve | Link) -> Outcome:
+        before = self.promised
+        self._resolve_intents(command)
+        if before - self.promised >= RESOLVED_BYTES_MANY:  # fewer are mostly removed before they reach a file
+            self.removed.append([mvcc.put_intent(key, None)[0] for key in command.keys])
+        return Outcome.APPLIED
+
+    def _resolve_intents(self, command: Resolve | Link) -> None:
+        values = self._prepared(command.txn)
+        if values is not None:
+            self.batch += [mvcc.put_intent(key, None) for key in command.keys]
+            self.promised -= sum([len(values.get(key) or b"") for key in command.keys])
+            if command.timestamp:
+                self._put_versions([(key, values[key]) for key in command.keys], command.timestamp)
+            return
+        for key in command.keys:
+            data = self._intents.get(key) if key in self._intents else mvcc.intent(self._reader, key)
+            if data is None:
+                continue
+            found = decode_intent(data)
+            if found.txn != command.txn:
+                continue
+            self._intents[key] = None
+            self.batch.append(mvcc.put_intent(key, None))
+            self.promised -= len(found.value or b"")
+            if found.pieces:
+                name = file_name(key, command.txn)
+                if command.timestamp:
+                    self.files.append(Ingest(0, name, name, found.pieces))
+                self.batch += [mvcc.put_piece(name, number, None) for number in range(found.pieces)]
+            elif command.timestamp:
+                self._put_versions(((key, found.value),), command.timestamp)
+
+    def _forget(self, command: Forget) -> Outcome:
+        self._records[command.anchor, command.txn] = None
+        self.batch.append(mvcc.put_record(command.anchor, command.txn, None))
+        return Outcome.APPLIED
+
+    def _collect(self, command: Collect) -> Outcome:
+        self.batch += [(key, None) for key in command.engine_keys]
+        if command.engine_keys:
+            self.removed.append(command.engine_keys)
+        if command.deletions_since:
+            # Of one key the newest tombstone comes first, and has to be written last.
+            for key in reversed(command.engine_keys):
+                remembered = mvcc.remembered_deletion(key, command.deletions_since)
+                if remembered is not None:
+                    self.batch.append(remembered)
+        self._keep_from(command.horizon, Ledger(command.horizon))
+        return Outcome.APPLIED
+
+    def _window(self, command: Window) -> Outcome:
+        data = self._record(command.anchor, WINDOW_RECORD)
+        if data is None or decode_record(data).timestamp < command.bound:
+            self._put_record(command.anchor, WINDOW_RECORD, Record(command.bound))
+        return Outcome.APPLIED
+
+    def _clear(self, command: Clear) -> Outcome:
+        for start, end in command.spans:
+            self.cleared.append(mvcc.versions_of(start, end))
+            pieces = mvcc.pieces_of(start, end)  # of a load that was given up
+            if self._reader.first(*pieces) is not None:
+                self.cleared.append(pieces)
+        self._keep_from(command.horizon, Ledger())
+        return Outcome.APPLIED
+
+    def _present_ledger(self) -> Ledger:
+        return self.ledger or ledger_of(self._reader)
+
+    def _put_ledger(self, ledger: Ledger) -> None:
+        self.ledger = ledger
+        self.batch.append(put_ledger(ledger))
+
+    def _miss(self, command: Miss) -> Outcome:
+        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.incarnations, command.lock_epoch)))
+        missed = {one: lock_epoch for one, lock_epoch in ledger.missed.items() if one not in command.dead}
+        self._put_ledger(replace(ledger, missed=missed))
+        return Outcome.APPLIED
+
+    def _enrol(self, command: Enrol) -> Outcome:
+        ledger = self._present_ledger()
+        if command.follows != ledger.roster.version:
+            return Outcome.REFUSED
+        self._put_ledger(replace(ledger, roster=command.roster))
+        return Outcome.APPLIED
+
+    def _keep_from(self, horizon: Timestamp, further: Ledger) -> None:
+        # Replicas replay different parts of an old log, so only the `Miss` of a first tenure begins a ledger.
+        if (horizon or further.missed) and (self.ledger is not None or self._reader.get(mvcc.LEDGER_KEY) is not None):
+            self._put_ledger(self._present_ledger().joined(further))
+        if horizon > self.gc_threshold and horizon > mvcc.gc_threshold(self._reader):
+            self.gc_threshold = horizon
+            self.batch.append(mvcc.put_gc_threshold(horizon))
+
+    def _split(self, command: Split) -> Outcome:
+        if self.divided is None or command.term != self._term:
+            return Outcome.REFUSED
+        self.batch += self.divided
+        return Outcome.APPLIED
+
+    def _seal(self, command: Seal) -> Outcome:
+        if command.merge_attempt != self.merge_attempt or self.shard is None:
+            return Outcome.REFUSED
+        self.sealed = command.sealed
+        self.batch.append(put_description(self.shard, sealed=self.sealed))
+        return Outcome.APPLIED
+
+    def _absorb(self, command: Absorb) -> Outcome:
+        span = command.span
+        if command.merge_attempt != self.merge_attempt or self.shard is None or span.start < self.shard.span.end:
+            return Outcome.REFUSED
+        if command.first:
+            spans = mvcc.everything_of(span.start, span.end)
+            self.batch = [write for write in self.batch if not any(low <= write[0] < high for low, high in spans)]
+            self.cleared += spans
+        self.batch += command.pairs
+        return Outcome.APPLIED
+
+    def _merge(self, command: Merge) -> Outcome:
+        shard = self.shard
+        if command.merge_attempt != self.merge_attempt or shard is None or command.epoch != shard.epoch + 1:
+            return Outcome.REFUSED
+        if shard.span.end != command.span.start:
+            return Outcome.REFUSED
+        self.shard = merged(shard, command)
+        self._within = self.shard.span
+        self.merged = True
+        self.batch += command.receipts
+        self._keep_from(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
+        self.batch.append(put_description(self.shard))
+        return Outcome.APPLIED
+
+    def _piece(self, command: Piece) -> Outcome:
+        if command.term != self._named or not self._holds(((command.first, None),)):
+            return Outcome.REFUSED
+        self.batch.append(mvcc.put_piece(command.first, command.number, command.data))
+        self.has_pieces = True
+        return Outcome.APPLIED
+
+    def _ingest(self, command: Ingest) -> Outcome:
+        if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
+            return Outcome.REFUSED
+        # They come in order, and go together.
+        if not mvcc.has_piece(Outline(self._reader), command.first, command.pieces - 1):
+            return Outcome.REFUSED
+        self.files.append(command)
+        self.batch += [mvcc.put_piece(command.first, number, None) for number in range(command.pieces)]
+        return Outcome.APPLIED
+
+    def _fragment(self, command: Fragment) -> Outcome:
+        if command.term != self._named:
+            return Outcome.REFUSED
+        if not command.number:  # a leader that was lost amid a value has left the rest
+            spans = mvcc.fragments_of_other_terms(command.term)
+            self.cleared += [span for span in spans if self._reader.first(*span) is not None]
+        self.batch.append((mvcc.fragment_key(command.term, command.name, command.number), command.data))
+        if command.target:
+            self.ahead.append(command)
+        return Outcome.APPLIED
+
+    def _assemble(self, command: Assemble) -> Outcome:
+        """The fragments are in the engine: it is proposed when they have been applied."""
+        inner, writes = command.command, list(command.command.writes)
+        key = writes[command.place][0]
+        keys = [mvcc.fragment_key(inner.term, command.name, number) for number in range(command.fragments)]
+        self.batch += [(fragment, None) for fragment in keys]
+        value = None
+        if not isinstance(inner, Prepare):
+            target = mvcc.version_key(key, inner.timestamp)
+            self.assembled.append((key, target))
+            if self._reader.get(keys[0]) is not None:  # the fragments of a term are removed together
+                value = self._reader.written_ahead(target, command.fragments)
+        value = value or self._joined(keys)
+        if value is None:
+            return Outcome.REFUSED
+        writes[command.place] = key, value
+        return self.apply(replace(inner, writes=writes))
+
+    def _joined(self, keys: Sequence[bytes]) -> bytes | None:
+        """The value of these fragments; None if one is missing."""
+        found: list[bytes] = []
+        for key in keys:
+            data = self._reader.get(key)
+            if data is None:
+                return None
+            found.append(data)
+            yield_point()
+        return sliced.joined(found)
+
+    def _begin(self, command: BeginMerge) -> Outcome:
+        if command.merge_attempt < self.merge_attempt:
+            return Outcome.REFUSED
+        if command.merge_attempt > self.merge_attempt:
+            self.merge_attempt, self.number, self.refused = command.merge_attempt, 0, ()
+        return Outcome.APPLIED
+
+    def _run(self, command: Run) -> Outcome:
+        """Each of the commands that was not applied before; refused as a whole when one before them is missing."""
+        if command.merge_attempt != self.merge_attempt or command.first > self.number + 1:
+            return Outcome.REFUSED
+        self._named = self.merge_attempt
+        for one in command.commands[self.number + 1 - command.first :]:
+            self.number += 1
+            if self.apply(one) is not Outcome.APPLIED:
+                kept = (n for n in self.refused if n > self.number - REFUSED_KEPT)
+                self.refused = (*kept, self.number)
+        self._named = self._term
+        return Outcome.APPLIED
+
+    def _put_versions(self, writes: Sequence[KeyValue], timestamp: Timestamp) -> None:
+        put_version = mvcc.put_version
+        self.batch += [put_version(key, timestamp, value) for key, value in writes]
+        self.versions += [(key, timestamp, value) for key, value in writes]
+
+    def _record(self, anchor: bytes, txn: TxnId) -> bytes | None:
+        place = (anchor, txn)
+        if place in self._records:
+            return self._records[place]
+        return mvcc.record(self._reader, anchor, txn)
+
+    def _put_record(self, anchor: bytes, txn: TxnId, record: Record) -> None:
+        data = _encoder.encode(record)
+        self._records[anchor, txn] = data
+        self.batch.append(mvcc.put_record(anchor, txn, data))
+
+
+_APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
+    Commit: Application._commit,
+    CommitEach: Application._commit_each,
+    Prepare: Application._prepare,
+    CommitRecord: Application._commit_record,
+    AbortRecord: Application._abort_record,
+    Resolve: Application._resolve,
+    Forget: Application._forget,
+    Collect: Application._collect,
+    Window: Application._window,
+    Clear: Application._clear,
+    Split: Application._split,
+    BeginMerge: Application._begin,
+    Seal: Application._seal,
+    Absorb: Application._absorb,
+    Merge: Application._merge,
+    Piece: Application._piece,
+    Ingest: Application._ingest,
+    PrepareFile: Application._prepare_file,
+    Link: Application._resolve,
+    Fragment: Application._fragment,
+    Assemble: Application._assemble,
+    Run: Application._run,
+    Miss: Application._miss,
+    Enrol: Application._enrol,
+}

@@ -1,0 +1,92 @@
+"""The outcomes of commands whose entries are in a state that another node has sent.
+
+Nobody has applied them here, and applying them again could give another answer: a transaction's record would be there
+before it is written. What the state does not tell is UNKNOWN.
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from shardforge.raft.messages import Entry, EntryKind
+from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import (
+    Applied,
+    BeginMerge,
+    Clear,
+    Collect,
+    Command,
+    Commit,
+    CommitEach,
+    CommitRecord,
+    Forget,
+    Fragment,
+    Miss,
+    Outcome,
+    Piece,
+    Prepare,
+    PrepareFile,
+    Resolve,
+    Run,
+    Window,
+    decode,
+    decode_record,
+)
+from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine
+
+_PLAIN: Final = (
+    Commit,
+    CommitEach,
+    CommitRecord,
+    Prepare,
+    PrepareFile,
+    Piece,
+    Fragment,
+    Resolve,
+    Forget,
+    Collect,
+    Window,
+    Clear,
+    BeginMerge,
+    Run,
+    Miss,
+)
+
+
+def changes_rows_only(entries: Sequence[Entry]) -> bool:
+    """Whether all entries leave the shard's span, its members and its seal as they are."""
+    return all(entry.kind is EntryKind.NORMAL and all(map(_is_plain, _commands(entry))) for entry in entries)
+
+
+def _commands(entry: Entry) -> Sequence[Command]:
+    return decode(entry.data) if entry.data else ()
+
+
+def _is_plain(command: Command) -> bool:
+    return isinstance(command, _PLAIN) and (not isinstance(command, Run) or all(map(_is_plain, command.commands)))
+
+
+def outcomes_of(state: Engine, reached: Applied, shard: ShardDescriptor, entry: Entry) -> Sequence[Outcome]:
+    """The outcomes of an entry's commands; `state` is that of an unsealed shard, and `reached` says what it has."""
+    application = Application(state, entry.term, shard=shard)
+    return [_outcome(application, state, reached, command) for command in _commands(entry)]
+
+
+def _outcome(application: Application, state: Engine, reached: Applied, command: Command) -> Outcome:
+    if isinstance(command, BeginMerge):
+        return Outcome.APPLIED if reached.merge_attempt == command.merge_attempt else Outcome.UNKNOWN
+    if isinstance(command, Run):
+        has_all = command.first + len(command.commands) - 1 <= reached.number
+        return Outcome.APPLIED if has_all and reached.merge_attempt == command.merge_attempt else Outcome.UNKNOWN
+    if not isinstance(command, CommitRecord):
+        return application.apply(command)
+    if application.apply(Commit(command.txn, command.timestamp, command.term, command.writes)) is Outcome.REFUSED:
+        return Outcome.REFUSED
+    data = mvcc.record(state, command.anchor, command.txn)
+    if data is None:  # refused because of where its anchor is, or forgotten since
+        return Outcome.UNKNOWN
+    return Outcome.APPLIED if decode_record(data).timestamp == command.timestamp else Outcome.REFUSED

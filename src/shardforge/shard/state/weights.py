@@ -1,0 +1,122 @@
+"""How much of an entry commands take, and how a transaction's writes are cut into commands that are not too large.
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from shardforge.shard.state.command import (
+    Absorb,
+    Assemble,
+    Collect,
+    Command,
+    Commit,
+    CommitEach,
+    CommitRecord,
+    Forget,
+    Fragment,
+    KeyValue,
+    Link,
+    Piece,
+    Prepare,
+    Resolve,
+    Run,
+)
+
+COMMAND_BYTES_MAX = 1 << 18
+"""A transaction's writes in one shard are cut into commands of about this size, so that applying one does
+not hold up the event loop, nor fill the log with one entry."""
+_WRITE_OVERHEAD: Final = 64
+_WHOLE_COMMANDS: Final = 4
+_ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect})
+
+
+def fits_one_command(writes: Sequence[KeyValue]) -> bool:
+    """Whether `chunks` would leave the writes in one piece. The largest of them does not count: it cannot be cut.
+
+    Writes that are cut become intents first, which doubles their cost. So one piece may have the bytes of several. It
+    has no more writes, since their number decides how long it takes to apply.
+    """
+    if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
+        return False
+    size, most = size_of(writes), _WHOLE_COMMANDS * COMMAND_BYTES_MAX
+    return size <= most or size - largest_value(writes) <= most
+
+
+def size_of(writes: Sequence[KeyValue]) -> int:
+    """About how many bytes of an entry the writes take."""
+    size = len(writes) * _WRITE_OVERHEAD
+    for key, value in writes:
+        size += len(key)
+        if value is not None:
+            size += len(value)
+    return size
+
+
+def chunks(writes: Sequence[KeyValue]) -> list[Sequence[KeyValue]]:
+    """The writes in pieces of about `COMMAND_BYTES_MAX`."""
+    if fits_one_command(writes):
+        return [writes]
+    pieces: list[Sequence[KeyValue]] = []
+    start = size = 0
+    for position, (key, value) in enumerate(writes):
+        size += _WRITE_OVERHEAD + len(key) + (0 if value is None else len(value))
+        if size >= COMMAND_BYTES_MAX:
+            pieces.append(writes[start : position + 1])
+            start, size = position + 1, 0
+    if start < len(writes):
+        pieces.append(writes[start:])
+    return pieces
+
+
+def weight(command: Command) -> int:
+    """About how many bytes of an entry the command takes."""
+    # An isinstance that fails is slow for these classes, so the frequent ones are told by their type.
+    if type(command) is Commit or type(command) is Prepare or type(command) is CommitRecord:
+        return size_of(command.writes)
+    if type(command) is Resolve or type(command) is Link:
+        # Applying reads each key's intent, where it is not in memory, removes it, and writes a version.
+        return len(command.keys) * 4 * _WRITE_OVERHEAD
+    if isinstance(command, CommitEach):
+        return size_of(command.writes) + len(command.receipt[1])
+    if isinstance(command, Run):
+        return sum(map(weight, command.commands))
+    if isinstance(command, Absorb):
+        return size_of(command.pairs)
+    if isinstance(command, Assemble):
+        return weight(command.command)
+    if isinstance(command, Piece | Fragment):
+        return len(command.data) + _WRITE_OVERHEAD
+    return _WRITE_OVERHEAD
+
+
+def piece_bytes(commands: Sequence[Command]) -> int:
+    """How many bytes of the commands are pieces of files, which pass no memtable."""
+    return sum(
+        [
+            piece_bytes(one.commands) if isinstance(one, Run) else weight(one)
+            for one in commands
+            if isinstance(one, Piece | Run)
+        ]
+    )
+
+
+def assembles(commands: Sequence[Command]) -> bool:
+    """Whether applying the commands puts a large value together."""
+    return any(isinstance(one, Assemble) or (isinstance(one, Run) and assembles(one.commands)) for one in commands)
+
+
+def are_ordinary(commands: Sequence[Command]) -> bool:
+    """Whether the commands only write pairs, and see what earlier ones of the same batch have written."""
+    return all(type(one) in _ORDINARY or (isinstance(one, Run) and are_ordinary(one.commands)) for one in commands)
+
+
+def largest_value(writes: Sequence[KeyValue]) -> int:
+    """The size of the largest value in bytes; 0 where there is none."""
+    largest = 0
+    for _, value in writes:
+        if value is not None and len(value) > largest:
+            largest = len(value)
+    return largest

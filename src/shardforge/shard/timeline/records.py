@@ -1,0 +1,39 @@
+"""The timeline in the meta shard. Each segment is a record beside the window's, and is written by the same command.
+
+So a segment needs no timestamp, and replicas of every release keep it. PURE.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.encoding.keys import meta_key, prefix_end
+from shardforge.ids import Timestamp
+from shardforge.shard.state.command import WINDOW_RECORD, Forget, Window, decode_record
+from shardforge.shard.timeline.timeline import Segment, Timeline
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Reader
+
+_PREFIX: Final = meta_key("timeline")
+
+
+def _anchor(segment: Segment) -> bytes:
+    return _PREFIX + segment.timestamp.to_bytes(8)
+
+
+def recording(segment: Segment) -> Window:
+    """The command that stores a segment."""
+    return Window(_anchor(segment), Timestamp(segment.time_us))
+
+
+def forgetting(segment: Segment) -> Forget:
+    """The command that removes a segment."""
+    return Forget(WINDOW_RECORD, _anchor(segment))
+
+
+def timeline_in(meta: Reader) -> Timeline:
+    """The timeline in the meta shard's engine. Raises DamageError."""
+    return Timeline(
+        Segment(Timestamp(int.from_bytes(record.anchor[len(_PREFIX) :])), decode_record(record.data).timestamp)
+        for record in mvcc.records(meta, _PREFIX, prefix_end(_PREFIX))
+    )

@@ -1,0 +1,158 @@
+"""One frame to each other process carries the Raft messages of all shards, calls to its leaders, and answers.
+
+Frames wait while more keeps coming for them, but never for a timer. They may be lost, late or repeated.
+Calls and answers get only a little room in a frame, so that they hold up no heartbeat. They get none unless the direct
+link works both ways. What finds no room goes alone, by `Network.call`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from shardforge.errors import NetworkError
+from shardforge.ids import NodeId, ShardId
+from shardforge.ports import Clock, Network
+from shardforge.raft.messages import Message
+from shardforge.shard.transport.wire import WORKING, Addressed, Envelope, Frame, Returned, decode_frame, encode
+
+WAIT_NS: Final = 1_000_000
+"""Frames wait until so long after the last ones at most."""
+ROOM_BYTES: Final = 256 * 1024
+REMEMBERED_FRAMES: Final = 1024
+"""The copy of a frame is recognized unless more than so many have overtaken it."""
+
+_raw: Final[Callable[[bytes], object]] = msgspec.Raw
+
+log = logging.getLogger("shardforge.shard")
+
+
+class _Unsent:
+    def __init__(self) -> None:
+        self.raft: list[Addressed] = []
+        self.calls: list[object] = []
+        self.answers: list[object] = []
+        self.size = 0
+
+
+class Peers:
+    """The frames of one process."""
+
+    def __init__(self, network: Network, clock: Clock, on_raft: Callable[[NodeId, Sequence[Addressed]], None]) -> None:
+        self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
+        self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
+        self.on_leaving: Callable[[], None] = lambda: None
+        """Its calls are the last to get into the frames."""
+        self._on_raft = on_raft
+        self._network = network
+        self._clock = clock
+        self._unsent: dict[int, _Unsent] = {}
+        self._due = False
+        self._stirred = False
+        """Whether anything was added since the frames last looked whether to leave."""
+        self._items = 0
+        self._shared = False
+        """Whether the last frames had several items. If not, a single item waits for nothing."""
+        self._sent_ns = 0
+        self._number = clock.wall_us()
+        """The number of the last frame. A process that starts again does not use its former numbers."""
+        self._seen: set[int] = set()
+        self._seen_before: set[int] = set()
+        network.on_frame(self._on_frame)
+
+    def add(self, shard: ShardId, messages: Sequence[Message]) -> None:
+        """Send a shard's Raft messages."""
+        for message in messages:
+            self._unsent_to(message.to).raft.append((shard, message))
+
+    def try_call(self, node: NodeId, envelope: bytes) -> bool:
+        """Send a call, if there is room for it."""
+        unsent = self._unsent_to(node)
+        fits = self._takes(node, unsent, len(envelope))
+        if fits:
+            unsent.calls.append(_raw(envelope))
+        return fits
+
+    def try_answer(self, node: NodeId, number: int, answer: bytes) -> bool:
+        """Send an answer, if there is room for it. Else the caller is told `Working`, and so comes to fetch it."""
+        unsent = self._unsent_to(node)
+        fits = self._takes(node, unsent, len(answer))
+        unsent.answers.append((number, _raw(answer if fits else WORKING)))
+        return fits
+
+    def _takes(self, node: NodeId, unsent: _Unsent, size: int) -> bool:
+        if not unsent.size and not self._network.is_clear(node):
+            return False
+        if unsent.size + size > ROOM_BYTES:
+            return False
+        unsent.size += size
+        return True
+
+    def stir(self) -> None:
+        """There is more to send."""
+        self._stirred = self._due or self._shared
+        self._items += 1
+        if not self._due:
+            self._due = True
+            asyncio.get_running_loop().call_soon(self._flush)
+
+    def _unsent_to(self, node: int) -> _Unsent:
+        self.stir()
+        unsent = self._unsent.get(node)
+        if unsent is None:
+            unsent = self._unsent[node] = _Unsent()
+        return unsent
+
+    def _flush(self) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if self._stirred and now_ns < self._sent_ns + WAIT_NS:
+            self._stirred = False
+            asyncio.get_running_loop().call_soon(self._flush)
+            return
+        try:
+            self.on_leaving()
+        finally:
+            self._due = False
+        frames, self._unsent, self._sent_ns = self._unsent, {}, now_ns
+        self._shared, self._items = self._items > 1, 0
+        for node, unsent in frames.items():
+            if unsent.calls or unsent.answers:
+                self._number += 1
+                send = self._network.send if unsent.raft or unsent.calls else self._network.send_back
+                send(NodeId(node), encode(Frame(self._number, unsent.raft, unsent.calls, unsent.answers)))
+            elif unsent.raft:
+                self._network.send(NodeId(node), encode(unsent.raft))
+
+    def _on_frame(self, sender: NodeId, data: bytes) -> None:
+        try:
+            frame = decode_frame(data)
+        except NetworkError as error:
+            log.warning("node %d: %s", sender, error)
+            return
+        self._stirred = True
+        if frame.raft:
+            self._on_raft(sender, frame.raft)
+        if frame.answers:
+            self.on_answers(frame.answers)
+        if frame.calls and self._is_new(frame.number << 16 | sender):
+            lone = len(frame.calls) == 1 and not (self._due or self._shared or frame.raft or frame.answers)
+            self._due = self._due or lone  # its answer leaves from here, which saves an iteration of the event loop
+            try:
+                self.on_calls(sender, frame.calls)
+            finally:
+                if lone:
+                    self._stirred = False
+                    self._flush()
+
+    def _is_new(self, name: int) -> bool:
+        """A leader is prepared only for copies of calls that their caller has made (rule R5)."""
+        if name in self._seen or name in self._seen_before:
+            return False
+        if len(self._seen) >= REMEMBERED_FRAMES:
+            self._seen_before, self._seen = self._seen, set()
+        self._seen.add(name)
+        return True
