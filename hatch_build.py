@@ -86,8 +86,8 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies",
     "txn": (
-        "attempt commit conditional_locks coordinator hidden lone_change membership newest point_reads read_views "
-        "reader records row_locks rows savepoints scan snapshots spans states transaction undo_log writes"
+        "attempt commit conditional_locks coordinator hidden locking lone_change membership newest point_reads "
+        "read_views reader records row_locks rows savepoints scan snapshots spans states transaction undo_log writes"
     ),
     "txn.stale": "reader store",
 }

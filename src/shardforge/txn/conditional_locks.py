@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.storage.newest_cache import Entry
+from shardforge.txn.locking import conflicting_row, lock_in_turn, set_back, try_lock_row, weaken
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 
 if TYPE_CHECKING:
@@ -53,66 +52,28 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     return True
 
 
-def not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: WaitPolicy) -> Locked:
-    """A row that was not waited for. Raises 55P03 for NOWAIT, and 40001 where the snapshot must not meet it."""
-    if policy is WaitPolicy.ERROR:
-        raise TransactionError("could not obtain lock on row", "55P03")
-    version, value = newest
-    if value is not None and policy is WaitPolicy.PROPOSE:
-        return _met(transaction, key, version, value, held=False)
-    if value is not None and transaction.isolation is Isolation.SERIALIZABLE and transaction.snapshot < version:
-        raise serialization_failure()
-    return Locked(key, granted=False, value=value, changed=False)
-
-
 async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked:
     """Lock a key for writing if it is free, or the row there as `existing` says.
 
     Raises: as `Transaction.lock`.
     """
     before, whole = transaction.locks.get(key), LockStrength.UPDATE
-    locked = transaction.try_lock_row(key, whole, WaitPolicy.BLOCK)
+    locked = try_lock_row(transaction, key, whole, WaitPolicy.BLOCK)
     if locked is None:
         only_read = existing is LockStrength.KEY_SHARE and before is None
-        locked = await transaction.lock_in_turn(key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)
+        locked = await lock_in_turn(transaction, key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)
         if only_read and not locked.granted:
             return locked
     if not locked.granted:
-        locked = await transaction.lock_in_turn(key, existing, WaitPolicy.BLOCK)
+        locked = await lock_in_turn(transaction, key, existing, WaitPolicy.BLOCK)
         if locked.value is None:  # two that both keep the weaker lock while they ask for the stronger would deadlock
             set_back(transaction, key, before)
-            locked = await transaction.lock_in_turn(key, whole, WaitPolicy.BLOCK)
+            locked = await lock_in_turn(transaction, key, whole, WaitPolicy.BLOCK)
     if locked.value is None or key in transaction.writes.values:
         return locked
     if existing is not LockStrength.KEY_SHARE:
-        _weaken(transaction, key, existing if before is None else max(existing, before.strength))
+        weaken(transaction, key, existing if before is None else max(existing, before.strength))
         return locked
-    met = _met(transaction, key, transaction.locks[key].version, locked.value, held=before is not None)
+    met = conflicting_row(transaction, key, transaction.locks[key].version, locked.value, held=before is not None)
     set_back(transaction, key, before)
     return met
-
-
-def _met(transaction: Transaction, key: bytes, version: int, value: bytes, *, held: bool) -> Locked:
-    """The row that keeps a proposed one out, which is only read."""
-    changed = 0 < transaction.snapshot < version
-    if changed and transaction.isolation is not Isolation.READ_COMMITTED:
-        raise serialization_failure()
-    if transaction.reads is not None:
-        transaction.reads.keys[key] = None
-    return Locked(key, granted=held, value=value, changed=changed)
-
-
-def set_back(transaction: Transaction, key: bytes, before: HeldLock | None) -> None:
-    """Hold the key's lock as before. Requires: the transaction has not written the key since."""
-    if before is not None:
-        _weaken(transaction, key, before.strength)
-        return
-    if transaction.locks.pop(key) is not None:
-        transaction.row_locks.restore(key)
-
-
-def _weaken(transaction: Transaction, key: bytes, strength: LockStrength) -> None:
-    held = transaction.locks[key]
-    if held.strength > strength:
-        transaction.locks[key] = HeldLock(strength, held.version)
-        transaction.row_locks.restore(key)

@@ -144,7 +144,7 @@ class Coordinator:
     def begin_at(self, moment: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:
         """`begin_past` for a time. `moment` finds its timestamp, given the timeline up to a fresh one."""
         transaction = self.begin_past(INFINITY)
-        transaction.moment = moment
+        transaction.find_as_of = moment
         return transaction
 
     async def past(self, timestamp: Timestamp, now: Timestamp) -> Timestamp:

@@ -19,7 +19,7 @@ from shardforge.shard.client.client import ask_all
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.state.descriptor import META_START
-from shardforge.txn.conditional_locks import set_back
+from shardforge.txn.locking import set_back
 from shardforge.txn.row_locks import SpanKind
 
 if TYPE_CHECKING:

@@ -31,7 +31,7 @@ class Newest(Reader):
 
     def _value(self, key: bytes) -> bytes | None:
         within = self._within
-        entry = self._coordinator.try_newest(key) if within is None else within.try_newest(key)
+        entry = self.coordinator.try_newest(key) if within is None else within.try_newest(key)
         if entry is None:
             raise DeclinedError
         return entry[1]
@@ -57,7 +57,7 @@ class Newest(Reader):
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
         """A scan at the last timestamp that was given. No version is newer, and a commit under way declines it."""
-        self.snapshot = self._coordinator.newest_timestamp()
+        self.snapshot = self.coordinator.newest_timestamp()
         if not self.snapshot or not (self._within is None or self._within.sees_newest):
             raise DeclinedError
         return super().open_scan(spans, most, reverse=reverse)

@@ -25,7 +25,7 @@ class Reader(ABC):
     """Committed versions, under a session's own writes. It is a base class, because compiled code calls those fast."""
 
     def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+        self.coordinator = coordinator
         self.snapshot = Timestamp(0)
         """The read timestamp; 0 until the next read allocates one."""
         self.writes = WriteBuffer(coordinator.memory)
@@ -52,11 +52,11 @@ class Reader(ABC):
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
         """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
-        return SpanScan(self, self._coordinator, spans, most, reverse, remote_filter)
+        return SpanScan(self, self.coordinator, spans, most, reverse, remote_filter)
 
     def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> ShardReader | None:
         """The replica on this node that has the whole span at a timestamp, but for its pending commits."""
-        shard, _, high = self._coordinator.router.part(start, end)
+        shard, _, high = self.coordinator.router.part(start, end)
         return shard.reader(timestamp) if start < end == high else None
 
     async def spans_many(
@@ -77,4 +77,4 @@ class Reader(ABC):
 
     def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int, None]:
         """How many rows there are in the spans, portion by portion; their bounds are prefixes of keys."""
-        return count_spans(self, self._coordinator, spans)
+        return count_spans(self, self.coordinator, spans)

@@ -99,6 +99,8 @@ class RowLocks:
         """The task that sends it."""
         self.last: tuple[bytes, Entry] | None = None
         """The row that was last locked by a call, which nobody else can change. It is mostly asked for again."""
+        self.last_record: HeldLock | None = None
+        """The value that was last put into `held`. Rows with the same strength and version share it, to save memory."""
 
     # ---- where it is known -----------------------------------------------------------------------
 
@@ -334,7 +336,7 @@ class RowLocks:
             self.returning = self._coordinator.tasks.spawn(self.returned())
         self._returned.setdefault(shard, []).append((key, kept))
 
-    async def settled(self) -> None:
+    async def wait_until_freed(self) -> None:
         """Wait until what was given back is free, so that others do not meet it after the client's answer."""
         returning, self.returning = self.returning, None
         if returning is not None and not returning.done():

@@ -18,6 +18,7 @@ from typing import Final
 
 from shardforge.scheduler.yielding import each
 from shardforge.shard.locks.locks import LockStrength
+from shardforge.txn.locking import is_worth_locking_ahead, try_lock_row
 from shardforge.txn.row_locks import Serial
 from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction
@@ -38,7 +39,9 @@ async def ask_ahead(
     """Ask for the keys of new rows, and for the rows that these refer to; see `RowLocks.take_ahead`."""
     wanted = {key: LockStrength.KEY_SHARE for key in each(referenced) if not is_kept(transaction, key)}
     wanted.update(dict.fromkeys(new, LockStrength.UPDATE))
-    wanted = {key: strength for key, strength in each(wanted.items()) if transaction.must_ask(key, strength)}
+    wanted = {
+        key: strength for key, strength in each(wanted.items()) if is_worth_locking_ahead(transaction, key, strength)
+    }
     if not wanted and serial is None:
         return None
     if transaction.isolation is not Isolation.READ_COMMITTED:
@@ -59,7 +62,7 @@ async def keep_referenced(transaction: Transaction, keys: Collection[bytes]) -> 
     for key in each(keys):
         if is_kept(transaction, key) or transaction.has_changed(key):
             continue
-        lock = transaction.try_lock_row(key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+        lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
         if lock is None or lock.value is None:
             break
         locks.referenced.add(key)

@@ -186,7 +186,7 @@ class Executable:
                 else:
                     if choices is not None:
                         choices.release_unwanted(run.transaction)
-                        await run.transaction.row_locks.settled()
+                        await run.transaction.row_locks.wait_until_freed()
                     return run, result
                 finally:
                     run.end()

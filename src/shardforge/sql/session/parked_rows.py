@@ -18,6 +18,7 @@ from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Transaction, WaitPolicy
+from shardforge.txn.locking import note_row, wait_policy
 
 
 class _ParkedForRow(Parked):
@@ -96,7 +97,7 @@ class ParkedChange(_ParkedForRow):
     def send(self) -> None:
         """Ask for the row's lock, which comes with the newest version."""
         transaction, key = self._transaction, self._missing.key
-        wait = transaction.wait_policy(key, WaitPolicy.EXISTING)
+        wait = wait_policy(transaction, key, WaitPolicy.EXISTING)
         call = transaction.row_locks.request(transaction, self._shard, key, self._change.strength, wait)
         self._note_call(self._shard.call(call, self._granted))
 
@@ -108,7 +109,7 @@ class ParkedChange(_ParkedForRow):
             if row is None:
                 self._follow_leader()
             else:
-                self._value = transaction.note_row(key, strength, WaitPolicy.EXISTING, row).value
+                self._value = note_row(transaction, key, strength, WaitPolicy.EXISTING, row).value
                 self.wake()
         elif isinstance(answer, MovedError):
             self._follow_leader()

@@ -180,7 +180,7 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
         shown.pop(ddl.ctx.session_id, None)
     await writer.finish()
     if ddl.transaction.kept_snapshot is not None and index.unique:
-        ddl.transaction.built += (_has_key(IndexSpace(table, index)),)
+        ddl.transaction.built_indexes += (_has_key(IndexSpace(table, index)),)
     if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # it may see rows that the index lacks
         ddl.store.note_unseen([index.id])
     await ddl.put(table)

@@ -16,8 +16,8 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Rationed
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.txn.conditional_locks import set_back
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
+from shardforge.txn.locking import set_back
 from shardforge.txn.rows import HeldLock
 
 POLICIES = {"block": WaitPolicy.BLOCK, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}

@@ -1,0 +1,217 @@
+"""Locks one row for a transaction, and decides what the transaction sees of the locked row.
+
+`try_lock_row` is the way without a call, and `lock_in_turn` asks the row's leader. Both record the lock in the
+transaction and return the row's newest value. `Transaction.lock` takes many rows through these two, and `row_locks`
+makes the calls.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import TransactionError, serialization_failure
+from shardforge.ids import Timestamp
+from shardforge.shard.calls.messages import LockWaitPolicy
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.storage.newest_cache import Entry
+from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
+
+if TYPE_CHECKING:
+    from shardforge.txn.transaction import Transaction
+
+_WAIT_POLICIES: Final = {
+    WaitPolicy.BLOCK: LockWaitPolicy.ALWAYS,
+    WaitPolicy.ERROR: LockWaitPolicy.NEVER,
+    WaitPolicy.SKIP: LockWaitPolicy.NEVER,
+    WaitPolicy.PROPOSE: LockWaitPolicy.UNLESS_STAYING,
+    WaitPolicy.NEW: LockWaitPolicy.UNLESS_STAYING,
+    WaitPolicy.EXISTING: LockWaitPolicy.FOR_ROW,
+}
+
+
+# ---- taking a lock -------------------------------------------------------------------------------
+
+
+def holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
+    """Whether the transaction has locked the row with this strength or a greater one. Locks on spans do not count."""
+    held = transaction.locks.get(key)
+    return held is not None and held.strength >= strength
+
+
+def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
+    return key in transaction.writes.values and holds(transaction, key, strength)
+
+
+def is_worth_locking_ahead(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
+    """Whether the row's lock would take a call to another process, and that call has not been made yet."""
+    if transaction.coordinator.router.shard_of(key).local is not None or transaction.row_locks.is_ahead(key):
+        return False
+    return not _has_written_and_holds(transaction, key, strength) and not transaction.may_be_intent(key)
+
+
+def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
+    """Lock one row without a call. Return None if the row needs `lock_in_turn`.
+
+    No call is needed if the transaction has written the row or has just locked it, if the row was locked ahead, or if
+    its leader is in this process and can grant the lock at once.
+    """
+    if _has_written_and_holds(transaction, key, strength):
+        return Locked(key, granted=True, value=transaction.writes.values[key], changed=False)
+    existing = policy is WaitPolicy.EXISTING
+    if transaction.may_be_intent(key) or (existing and transaction.isolation is not Isolation.READ_COMMITTED):
+        return None  # an intent or the snapshot decides whether there is a row, and reading either may wait
+    locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(key)
+    leader, last = shard.local, locks.last
+    if last is not None and last[0] == key and holds(transaction, key, strength) and not locks.has_ahead:
+        return _as_seen(transaction, key, last[1], strength, policy)
+    newest = locks.from_ahead(key, strength) if leader is None else leader.try_newest(key)
+    if newest is None:
+        return None
+    if existing and newest[1] is None and key not in transaction.locks and key not in transaction.writes.values:
+        if leader is None:
+            locks.restore(key)
+        return Locked(key, granted=False, value=None, changed=False)
+    if leader is not None and not (
+        locks.try_enter(transaction, shard)
+        and leader.try_lock(transaction.id, locks.next_step(), key, strength, newest[0])
+    ):
+        return None
+    note_lock(transaction, key, strength, newest)
+    return _as_seen(transaction, key, newest, strength, policy)
+
+
+async def lock_in_turn(transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked:
+    """Lock one row by a call to its leader, and wait in the row's queue if the policy allows that.
+
+    If another transaction holds the row and the policy forbids waiting, the result has the row's value but is not
+    granted.
+    """
+    wait = wait_policy(transaction, key, policy)
+    if policy is WaitPolicy.EXISTING and transaction.isolation is not Isolation.READ_COMMITTED:
+        if await transaction.get(key) is None:
+            return Locked(key, granted=False, value=None, changed=False)
+        wait = LockWaitPolicy.ALWAYS
+    may_be_streamed = transaction.may_be_intent(key) and key not in transaction.writes.values
+    own = await transaction.intents_on((key,)) if may_be_streamed else None
+    if own and wait is not LockWaitPolicy.NEVER:
+        wait = LockWaitPolicy.ALWAYS
+    ahead = transaction.row_locks.from_ahead(key, strength)
+    row = (True, ahead) if ahead is not None else await transaction.row_locks.take(transaction, key, strength, wait)
+    if row[0] and own:
+        note_lock(transaction, key, strength, row[1])
+        return Locked(key, granted=True, value=own[key], changed=False)
+    return note_row(transaction, key, strength, policy, row)
+
+
+def wait_policy(transaction: Transaction, key: bytes, policy: WaitPolicy) -> LockWaitPolicy:
+    """Translate a statement's policy into the one that the leader follows.
+
+    The leader does not know the transaction's buffered writes. So it must not decide by the committed row whether to
+    wait for a key that the transaction has already locked or written.
+    """
+    wait = _WAIT_POLICIES[policy]
+    own = wait is not LockWaitPolicy.NEVER and (key in transaction.locks or key in transaction.writes.values)
+    return LockWaitPolicy.ALWAYS if own else wait
+
+
+# ---- recording it, and what the transaction sees -------------------------------------------------
+
+
+def note_row(
+    transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, row: tuple[bool, Entry]
+) -> Locked:
+    """Record a leader's answer to `LockRow`, and return the row as the transaction sees it.
+
+    `row` says whether the lock was granted, and has the newest version. The transaction must have no intent on the key.
+    """
+    granted, newest = row
+    if not granted:
+        return _not_granted(transaction, key, newest, policy)
+    before = transaction.locks.get(key)
+    note_lock(transaction, key, strength, newest)
+    locked = _as_seen(transaction, key, newest, strength, policy)
+    if policy is WaitPolicy.EXISTING and locked.value is None:
+        set_back(transaction, key, before)
+        return Locked(key, granted=False, value=None, changed=False)
+    return locked
+
+
+def note_lock(transaction: Transaction, key: bytes, strength: LockStrength, newest: Entry) -> None:
+    """Record a granted lock in the transaction, and log it for ROLLBACK TO if it is new or stronger."""
+    version = 0 if newest[1] is None else newest[0]
+    held, record = transaction.locks.get(key), transaction.row_locks.last_record
+    if held is not None and held.strength >= strength:
+        strength = held.strength
+    elif transaction.savepoints is not None:
+        transaction.savepoints.lock_log.append((key, held))
+    if record is None or record.version != version or record.strength is not strength:
+        record = transaction.row_locks.last_record = HeldLock(strength, Timestamp(version))
+    transaction.locks[key] = record
+
+
+def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: LockStrength, policy: WaitPolicy) -> Locked:
+    """Return a locked row as the transaction sees it: its own write, or else the newest committed version.
+
+    Above READ COMMITTED a version that is newer than the snapshot raises 40001, with two exceptions. KEY SHARE asks
+    only that the row still exists. An INSERT at REPEATABLE READ gets the row, so that it can report the duplicate key.
+    """
+    version, value = newest
+    values = transaction.writes.values
+    if values and key in values:
+        return Locked(key, granted=True, value=values[key], changed=False)
+    changed = 0 < transaction.snapshot < version and not _is_in_own_index(transaction, key)
+    if changed and transaction.isolation is not Isolation.READ_COMMITTED:
+        if strength is LockStrength.KEY_SHARE and value is not None:
+            return Locked(key, granted=True, value=value, changed=False)
+        if policy is not WaitPolicy.NEW or value is None or transaction.isolation is Isolation.SERIALIZABLE:
+            raise serialization_failure()
+    return Locked(key, granted=True, value=value, changed=changed)
+
+
+def _is_in_own_index(transaction: Transaction, key: bytes) -> bool:
+    return any(has_key(key) for has_key in transaction.built_indexes)
+
+
+def _not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: WaitPolicy) -> Locked:
+    """Return a row that another transaction holds, and that the leader has not waited for.
+
+    Raises 55P03 for NOWAIT, and 40001 if the row is newer than the snapshot and the isolation level forbids that.
+    """
+    if policy is WaitPolicy.ERROR:
+        raise TransactionError("could not obtain lock on row", "55P03")
+    version, value = newest
+    if value is not None and policy is WaitPolicy.PROPOSE:
+        return conflicting_row(transaction, key, version, value, held=False)
+    if value is not None and transaction.isolation is Isolation.SERIALIZABLE and transaction.snapshot < version:
+        raise serialization_failure()
+    return Locked(key, granted=False, value=value, changed=False)
+
+
+def conflicting_row(transaction: Transaction, key: bytes, version: int, value: bytes, *, held: bool) -> Locked:
+    """Return the row that ON CONFLICT has found under a proposed key, and count it as read rather than locked."""
+    changed = 0 < transaction.snapshot < version
+    if changed and transaction.isolation is not Isolation.READ_COMMITTED:
+        raise serialization_failure()
+    if transaction.reads is not None:
+        transaction.reads.keys[key] = None
+    return Locked(key, granted=held, value=value, changed=changed)
+
+
+# ---- giving it back ------------------------------------------------------------------------------
+
+
+def set_back(transaction: Transaction, key: bytes, before: HeldLock | None) -> None:
+    """Weaken the key's lock to `before`, or give it back if that is None. The key must not have been written since."""
+    if before is not None:
+        weaken(transaction, key, before.strength)
+        return
+    if transaction.locks.pop(key) is not None:
+        transaction.row_locks.restore(key)
+
+
+def weaken(transaction: Transaction, key: bytes, strength: LockStrength) -> None:
+    """Reduce a lock that the transaction holds to `strength`, if it is stronger."""
+    held = transaction.locks[key]
+    if held.strength > strength:
+        transaction.locks[key] = HeldLock(strength, held.version)
+        transaction.row_locks.restore(key)
