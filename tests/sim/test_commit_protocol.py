@@ -134,7 +134,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "checks before time": (
         scenes.a_row_that_was_read_changes_before_the_timestamp,
         mutated(
-            CommitProcess._make,
+            CommitProcess._run_attempt,
             "self._prewrite()",
             "checks, attempt.checks = attempt.checks.items(), {}; "
             "calls = [(shard, Check(transaction.id, NO_LOCKS, 1 << 62, some[0])) for shard, some in checks if some]; "
@@ -200,7 +200,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "refusals are believed": (
         scenes.a_commit_loses_its_answer_and_then_its_locks,
-        mutated(CommitProcess._ask_for_record, "await self._insist(", "Decided(None) or ("),
+        mutated(CommitProcess._ask_for_record, "await self._ask_anchor(", "Decided(None) or ("),
     ),
     "no record of aborts": (
         scenes.a_decision_comes_after_its_intents_were_dropped,

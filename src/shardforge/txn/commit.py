@@ -1,10 +1,20 @@
-"""COMMIT in the client's process: one object with one outcome (rules R1, R3 and R5).
+"""Runs COMMIT in the client's process, from the first call to the outcome (rules R1, R3 and R5).
 
-    one shard:    OnePhaseCommit
-    several:      Prewrite in all at once -> the largest of their timestamps -> Check -> Decide at the anchor -> Finish
+A transaction that has touched one shard sends it a single `OnePhaseCommit`. Any other takes these steps:
 
-Each step is the reply to the one before. Only long work takes a task: streaming writes that are too many for one
-command, sending files, and asking after a lost answer. Nothing that happens to the session stops an attempt.
+    1. `Prewrite` goes to all written shards at once. From now on, readers of the written rows wait for the outcome.
+    2. The commit takes the largest of the timestamps that their leaders have allocated.
+    3. `Check` goes to the shards where the transaction has read, or has locked rows without writing them.
+    4. `Decide` makes the anchor's leader write the commit record. The transaction is committed once a majority has it.
+    5. `Finish` frees the locks, and lets the intents become versions.
+
+One run through these steps is an *attempt*. If a shard gets another leader or is split meanwhile, a new attempt begins.
+`OnePhaseCommit` and `Decide` are the *deciding calls*.
+
+Each step is a callback that gets the answer to the step before it, so an ordinary commit needs no task. Only long work
+gets one: streaming writes that are too many for one command, sending files, and asking after a lost answer. An attempt
+goes on even if its statement is cancelled or its session ends.
+
 Invariant: once the deciding call is sent, only its own answer or the anchor's next leader says what became of it. A new
 attempt begins only when the last one is known to have had no effect.
 """
@@ -52,8 +62,8 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 LARGE: Final = 4_000
-"""A transaction with more writes streams them, and so lets others run."""
-AGAIN_SECONDS: Final = 0.2
+"""A transaction with more writes than this streams them first, so that its commit does not hold up the others."""
+ASK_AGAIN_SECONDS: Final = 0.2
 
 A = TypeVar("A", bound=Answer)
 
@@ -61,7 +71,7 @@ _log = logging.getLogger("shardforge.txn")
 
 
 def unknown_outcome() -> TransactionError:
-    """The error of a commit that may or may not have happened."""
+    """Return the error for a commit that may or may not have happened."""
     return TransactionError(
         "the outcome of the commit is unknown",
         "40003",
@@ -69,8 +79,14 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-async def insist(client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]) -> A:
-    """Ask a key's leader for an outcome. Without a leader `warn` gets 40003 and the question stays. Raises 40003."""
+async def ask_until_answered(
+    client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]
+) -> A:
+    """Ask the leader of `key` what became of a commit, and keep asking while the shard has no leader.
+
+    Each time that no leader is found, `warn` gets the error 40003, so that the client need not wait any longer.
+    Any other failure raises 40003.
+    """
     while True:
         try:
             return await client.ask_at(key, call)
@@ -78,79 +94,101 @@ async def insist(client: ShardClient, key: bytes, call: Call[A], warn: Callable[
             if error.sqlstate != "57P03":
                 raise unknown_outcome() from error
         warn(unknown_outcome())
-        await asyncio.sleep(AGAIN_SECONDS)
+        await asyncio.sleep(ASK_AGAIN_SECONDS)
 
 
 def _for_client(error: DatabaseError) -> DatabaseError:
-    """Programs repeat a transaction for 40001, and would take 57P03 for a lost connection."""
+    """Turn "no leader" (57P03) into 40001 for a commit that has certainly not happened.
+
+    Programs repeat a transaction after 40001, but they would take 57P03 for a lost connection.
+    """
     if error.sqlstate != "57P03":
         return error
     return NoLeaderError(f"could not commit: {error.message}", "40001", hint=error.hint)
 
 
 class CommitProcess:
-    """One transaction's way from COMMIT to its outcome. `reply` gets the error for the client, or None."""
+    """Takes one transaction from COMMIT to its outcome.
+
+    `reply` is called at most once, with None for success or with the error for the client. The process may go on after
+    that: a client that was told 40003 has its answer, but the locks stay until the outcome is known.
+    """
 
     def __init__(
         self, coordinator: Coordinator, transaction: Transaction, reply: Callable[[DatabaseError | None], None]
     ) -> None:
         self._reply: Callable[[DatabaseError | None], None] | None = reply
         self._given_up = False
-        """Whether the client waits no more. It may have looked for the rows, and must not get them afterwards."""
+        """Whether the client has left or has got an error. No new attempt may begin then.
+
+        The client may have looked for its rows and found none, so they must not appear later.
+        """
         self._coordinator = coordinator
         self._transaction = transaction
         self._current: Attempt | None = None
-        self._local: Decision | None = None
-        """The deciding call of the attempt, where it may do without a record."""
-        self._recorded = False
-        self._prepared = False
-        """Whether a shard may have intents."""
+        self._local_decision: Decision | None = None
+        """The attempt's `OnePhaseCommit`, if a leader in this process runs it directly. It may need no record."""
+        self._has_record = False
+        """Whether the anchor has a commit record, which this process has to remove later."""
+        self._may_have_intents = False
+        """Whether an attempt has gone the way of `Prewrite`. Later attempts must then go that way too."""
         self._reserved = Timestamp(0)
-        self._trusted_until = 0.0
-        """Until then all its leaders make NOWAIT and SKIP LOCKED wait for its `Finish`."""
+        """The future timestamp that was reserved for loaded files, whose rows are written with it; 0 without any."""
+        self._no_waiting_until = 0.0
+        """Until this time, the answer to a successful commit need not wait for `Finish`.
+
+        For that long all its leaders make even NOWAIT and SKIP LOCKED wait, so nobody can tell that locks are left.
+        """
         self._verdict: Verdict = ABORTED
         self._refusal: DatabaseError | None = None
+        """The error for the client if the transaction is aborted."""
 
     def begin(self) -> None:
-        """Make the first attempt."""
+        """Begin the first attempt. It runs under `tell`, so that an internal error leads to `break_off`."""
         tell(self._begin, None)
 
     def _begin(self, _nothing: object) -> None:
+        """Run the attempt at once, unless the writes or reads are so numerous that preparing it takes long."""
         reads = self._transaction.reads
         if self._needs_streaming() or (reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS):
-            self._in_task(self._begin_slowly())
+            self._in_task(self._prepare_attempt())
         else:
-            self._make(Attempt(self._coordinator.router, self._transaction, None))
+            self._run_attempt(Attempt(self._coordinator.router, self._transaction, None))
 
     def abandon(self) -> None:
-        """The client waits no more. It gets no reply, and no further attempt begins."""
+        """Note that the client has stopped waiting. It gets no reply, and no further attempt begins."""
         if self._reply is not None:
             self._reply, self._given_up = None, True
 
     def _answer(self, error: DatabaseError | None) -> None:
+        """Reply to the client, unless it has been answered already or has left."""
         reply = self._reply
         if reply is not None:
             self._reply, self._given_up = None, error is not None
             reply(error)
 
     def _in_task(self, step: Coroutine[Any, Any, None]) -> None:
-        """Run a step that takes long. It ends by taking the next step, or by raising a refusal."""
+        """Run a long step in a task. The step ends by taking the next one, or by raising the error for the client."""
         self._coordinator.tasks.spawn(step).add_done_callback(self._task_ended)
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         error = unknown_outcome() if task.cancelled() else task.exception()
-        if isinstance(error, DatabaseError) and error.sqlstate != "40003" and self._is_live():
+        if isinstance(error, DatabaseError) and error.sqlstate != "40003" and self._holds_transaction():
             tell(self._refuse, error)
         elif error is not None:
             self.break_off(error)
 
-    def _is_live(self) -> bool:
+    def _holds_transaction(self) -> bool:
+        """Whether the coordinator has not forgotten the transaction yet."""
         return self._transaction.state in (TxnState.COMMITTING, TxnState.PREWRITING)
 
     def break_off(self, _cause: object) -> None:
-        """A step has failed, and none follows. The leaders end what the transaction has left, as its record says."""
+        """Stop after a step has failed unexpectedly, and answer the client with 40003 unless the commit is known.
+
+        This process forgets the transaction. The leaders notice that, and end it as its record says.
+        """
         try:
-            if self._is_live():
+            if self._holds_transaction():
                 self._coordinator.forget(self._transaction)
         finally:
             self._answer(None if self._transaction.committed else unknown_outcome())
@@ -163,36 +201,40 @@ class CommitProcess:
         return self._current
 
     def _needs_streaming(self) -> bool:
+        """Whether the writes have to become intents first, because some already are or one command cannot hold them."""
         values = self._transaction.writes.values
         if self._transaction.streamed is not None or len(values) > LARGE:
             return True
         return not fits_one_command(list(values.items()))
 
-    async def _begin_slowly(self) -> None:
+    async def _prepare_attempt(self) -> None:
+        """Stream the writes if that is needed, divide the transaction by shard, and run the attempt. It takes long."""
         if self._current is None and self._needs_streaming():
             await preemptible(stream(self._coordinator, self._transaction, everything=True))
         while True:
             attempt = await run_preemptible(Attempt, self._coordinator.router, self._transaction, self._current)
-            if not any(shard.retired for shard in attempt.lock_epochs):  # others may have run meanwhile
+            if not any(shard.retired for shard in attempt.lock_epochs):  # a shard may move while this yields
                 break
-        self._make(attempt)
+        self._run_attempt(attempt)
 
-    def _make(self, attempt: Attempt) -> None:
+    def _run_attempt(self, attempt: Attempt) -> None:
+        """Commit with one call if one shard is all that is concerned, and begin with `Prewrite` otherwise."""
         transaction, home, streamed = self._transaction, attempt.home, self._transaction.streamed
         if self._current is None:
             transaction.become(TxnState.PREWRITING)
-        self._current, self._local = attempt, None
-        if len(attempt.parts) == 1 and not attempt.checks and streamed is None and not self._prepared:
-            lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._is_early()
+        self._current, self._local_decision = attempt, None
+        if len(attempt.parts) == 1 and not attempt.checks and streamed is None and not self._may_have_intents:
+            lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._answers_early()
             self._decide(OnePhaseCommit(transaction.id, lock_epoch, attempt.anchor, writes, attempt.reads, early))
             return
-        self._prepared = True
+        self._may_have_intents = True
         if streamed is not None and streamed.source is not None:
             self._in_task(self._announce_files(streamed))
         else:
             self._prewrite()
 
     async def _announce_files(self, streamed: Streamed) -> None:
+        """Give the leaders the keys of the loaded rows and reserve a timestamp for their files, before `Prewrite`."""
         shards = {shard: self._attempt.lock_epochs[shard] for shard in self._attempt.parts}
         reserved = await preemptible(announce_loaded(self._coordinator, self._transaction, streamed, shards))
         if reserved is None:
@@ -209,8 +251,8 @@ class CommitProcess:
         txn, attempt, floor = self._transaction.id, self._attempt, Timestamp(max(0, self._reserved - 1))
         client = self._coordinator.client
         allocates = not is_large(self._transaction)
-        if allocates and not self._trusted_until and attempt.reaches_all_locks():
-            self._trusted_until = client.now() + VERDICT_SECONDS / 2
+        if allocates and not self._no_waiting_until and attempt.reaches_all_locks():
+            self._no_waiting_until = client.now() + VERDICT_SECONDS / 2
         calls = [
             (shard, Prewrite(txn, attempt.lock_epochs[shard], attempt.anchor, writes, floor, allocates))
             for shard, writes in attempt.parts.items()
@@ -218,7 +260,11 @@ class CommitProcess:
         call_all(calls, self._prewritten)
 
     def _prewritten(self, answers: list[Done | Prewritten | None] | DatabaseError) -> None:
-        """The largest timestamp of the leaders was allocated after all prewrites, and so is a new one (rule R1)."""
+        """Take the answers to `Prewrite`, and find a timestamp that was allocated after all of them (rule R1).
+
+        The largest of the leaders' timestamps is such a one. If a leader has allocated none, this process asks the
+        oracle. Here and in `_check`, the answer None means that the shard has another leader by now.
+        """
         if isinstance(answers, DatabaseError):
             self._refuse(answers)
         elif None in answers:
@@ -236,7 +282,10 @@ class CommitProcess:
             self._check([])
 
     def _check(self, answers: list[Done | None] | DatabaseError) -> None:
-        """Rule R3, in as many rounds as a shard has portions of reads. The answers are those of the last round."""
+        """Send the next round of `Check` (rule R3), or go on to the decision if none is left.
+
+        A shard gets one portion of the transaction's reads in each round. `answers` are those of the round before.
+        """
         txn, attempt, streamed = self._transaction.id, self._attempt, self._transaction.streamed
         if isinstance(answers, DatabaseError):
             self._refuse(answers)
@@ -253,23 +302,28 @@ class CommitProcess:
         elif streamed is not None and streamed.source is not None:
             self._in_task(self._send_files(streamed))
         else:
-            self._decide(self._second_phase())
+            self._decide(self._decide_call())
 
     async def _send_files(self, streamed: Streamed) -> None:
+        """Write the loaded rows into files with the commit timestamp, send these to the leaders, and then decide."""
         attempt = self._attempt
         if await preemptible(stage(self._coordinator, self._transaction, streamed, attempt.timestamp, attempt.parts)):
-            self._decide(self._second_phase())
+            self._decide(self._decide_call())
         else:
             self._conclude(RETRY)
 
     # ---- the decision ----------------------------------------------------------------------------
 
-    def _second_phase(self) -> Decide:
-        txn, attempt, early = self._transaction.id, self._attempt, self._is_early()
+    def _decide_call(self) -> Decide:
+        txn, attempt, early = self._transaction.id, self._attempt, self._answers_early()
         return Decide(txn, attempt.lock_epochs[attempt.home], attempt.anchor, attempt.timestamp, attempt.reads, early)
 
-    def _is_early(self) -> bool:
-        """Whether the client is answered before a majority has the decision. The catalog and files wait for it."""
+    def _answers_early(self) -> bool:
+        """Whether the client is answered as soon as the leader has the decision, before a majority has it.
+
+        That is asynchronous replication. It never applies to a transaction that has streamed or has touched the meta
+        shard, and it would gain nothing in a shard with a single replica.
+        """
         if not self._coordinator.asynchronous or self._transaction.streamed is not None:
             return False
         local = self._attempt.home.local
@@ -277,6 +331,7 @@ class CommitProcess:
         return not alone and all(shard.id != META_SHARD for shard in self._attempt.lock_epochs)
 
     def _decide(self, call: OnePhaseCommit | Decide) -> None:
+        """Send the deciding call to the anchor's leader. A leader in this process may take it into its next turn."""
         home = self._attempt.home
         try:
             self._coordinator.membership.check()  # rule R8, for a timestamp that this process has allocated
@@ -284,94 +339,113 @@ class CommitProcess:
             self._refuse(error)
             return
         if home.local is not None and isinstance(call, OnePhaseCommit):
-            self._local = home.local.try_commit(call)
-        if self._local is not None:
-            self._local.join_turn().then(self._decided)
+            self._local_decision = home.local.try_commit(call)
+        if self._local_decision is not None:
+            self._local_decision.join_turn().then(self._decided)
         elif home.retired or not home.tenure:
             self._in_task(self._find_leader())
         else:
             home.call(call, self._decided)
 
     async def _find_leader(self) -> None:
-        """Nothing is in doubt while nobody is known to lead, so the client can still be told to repeat."""
+        """Wait until the anchor's shard has a leader, and then begin a new attempt.
+
+        No deciding call has been sent. So if no leader is found, the client gets 40001 rather than 40003.
+        """
         await self._coordinator.client.ask_at(self._attempt.anchor, Describe())
         self._conclude(RETRY)
 
     def _decided(self, answer: Decided | DatabaseError) -> None:
-        unrecorded = None if self._local is None else self._local.unrecorded
+        """Take the answer to the deciding call. If that leaves the outcome in doubt, find the outcome out."""
+        unrecorded = None if self._local_decision is None else self._local_decision.unrecorded
         if isinstance(answer, Decided):
             assert answer.timestamp is not None, "a deciding call is answered with a verdict"
             if answer.final:
                 if answer.finished and not self._attempt.home.retired:
                     del self._transaction.row_locks.shards[self._attempt.home]
-                self._recorded = unrecorded is None
+                self._has_record = unrecorded is None
                 self._conclude(verdict_of(answer.timestamp))
-            else:
+            else:  # only the leader has the decision yet, which is enough for an early answer
                 self._transaction.timestamp = answer.timestamp
                 self._in_task(self._ask_for_record(None))
                 self._answer(None)
         elif answer.sqlstate in ("40001", "53100"):
-            self._refuse(answer)  # the leader refuses every copy of the call
+            self._refuse(answer)  # the leader refuses every copy of the call, so nothing is in doubt
         elif unrecorded is not None:
             self._in_task(self._look_for_version(unrecorded))
-        elif isinstance(answer, MovedError):
+        elif isinstance(answer, MovedError):  # the call's tenure is over, so the call cannot arrive any more
             self._in_task(self._ask_for_record(None))
         else:
             self._in_task(self._ask_for_record(answer))
-            if answer.sqlstate == "57P03":  # the client has waited long enough
+            if answer.sqlstate == "57P03":  # no leader was found in time, and the client is not kept waiting
                 self._answer(unknown_outcome())
 
     async def _ask_for_record(self, failure: DatabaseError | None) -> None:
-        """After a failure the call may still arrive in its tenure, so the question aborts the commit (rule R5)."""
-        decided = await self._insist(Inquire(self._transaction.id, self._attempt.anchor, failure is not None))
-        self._recorded, self._refusal = decided.timestamp is not None, failure
+        """Ask the anchor's leader for the commit record, and begin a new attempt if there is none (rule R5).
+
+        `failure` is the error of a deciding call that may still arrive. The question then makes the leader write
+        "aborted" unless there is a record, so that the late call cannot commit.
+        """
+        decided = await self._ask_anchor(Inquire(self._transaction.id, self._attempt.anchor, failure is not None))
+        self._has_record, self._refusal = decided.timestamp is not None, failure
         self._conclude(RETRY if decided.timestamp is None else verdict_of(decided.timestamp))
 
     async def _look_for_version(self, timestamp: Timestamp) -> None:
-        """An entry without a record was applied if the anchor has its timestamp, because no other commit has that."""
+        """Find the outcome of a commit that was proposed without a record, by reading the anchor's row.
+
+        No other commit has the same timestamp. So this one happened exactly if the row has a version with it.
+        """
         self._coordinator.snapshots.pin(timestamp)
         try:
-            found = await self._insist(ReadKeys((self._attempt.anchor,), timestamp))
+            found = await self._ask_anchor(ReadKeys((self._attempt.anchor,), timestamp))
         finally:
             self._coordinator.snapshots.unpin(timestamp)
         self._conclude(Committed(timestamp) if found.versions[0][0] == timestamp else RETRY)
 
-    async def _insist(self, call: Call[A]) -> A:
-        return await insist(self._coordinator.client, self._attempt.anchor, call, self._answer)
+    async def _ask_anchor(self, call: Call[A]) -> A:
+        return await ask_until_answered(self._coordinator.client, self._attempt.anchor, call, self._answer)
 
     # ---- the end ---------------------------------------------------------------------------------
 
     def _refuse(self, error: DatabaseError) -> None:
+        """Abort the transaction with `error`. The caller knows that the attempt cannot commit any more."""
         self._refusal = error
         self._conclude(ABORTED)
 
     def _conclude(self, outcome: Verdict | Retry) -> None:
-        """Free the locks. The answer waits for that where NOWAIT and SKIP LOCKED could else fail on them after it."""
+        """End an attempt: begin the next one, or send `Finish` with the verdict to free the locks.
+
+        The client's answer waits for `Finish` if its next NOWAIT or SKIP LOCKED could otherwise still meet the locks.
+        """
         coordinator, transaction = self._coordinator, self._transaction
         if not isinstance(outcome, Retry):
             self._verdict = outcome
         elif not self._given_up:
-            self._in_task(self._begin_slowly())
+            self._in_task(self._prepare_attempt())
             return
-        if self._recorded:
-            shards = transaction.row_locks.shards if self._prepared else ()
+        if self._has_record:
+            shards = transaction.row_locks.shards if self._may_have_intents else ()
             coordinator.records.add(transaction.id, self._attempt.anchor, shards)
         if isinstance(outcome, Committed) and outcome.timestamp == self._reserved:
             self._in_task(self._finish_ahead())
             return
         finishing = coordinator.begin_finish(transaction, self._verdict)
-        if finishing is None or (isinstance(outcome, Committed) and coordinator.client.now() < self._trusted_until):
+        if finishing is None or (isinstance(outcome, Committed) and coordinator.client.now() < self._no_waiting_until):
             self._finished()
         else:
             finishing.awaited().then(self._finished)
 
     async def _finish_ahead(self) -> None:
-        """The timestamp was reserved. Whoever begins after the answer has to read above it."""
+        """Finish a commit whose timestamp was reserved, and wait until the oracle has come to that timestamp.
+
+        Otherwise a transaction that begins after the client's answer could get a snapshot below the commit.
+        """
         await self._coordinator.finish(self._transaction, self._verdict, ahead=True)
         await self._coordinator.oracle.reach(self._reserved)
         self._finished()
 
     def _finished(self, _done: object = None) -> None:
+        """Store the outcome in the transaction, and answer the client."""
         transaction, committed = self._transaction, self._verdict is not ABORTED
         if transaction.timestamp and not committed:
             _log.warning("a commit that was answered before a majority had it is lost")

@@ -9,7 +9,7 @@ from shardforge.errors import DatabaseError
 from shardforge.shard.calls.messages import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
 from shardforge.shard.calls.replies import Awaited, Reply
 from shardforge.shard.client.client import Shard
-from shardforge.txn.commit import insist, unknown_outcome
+from shardforge.txn.commit import ask_until_answered, unknown_outcome
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -66,7 +66,7 @@ class LoneChange:
         self._coordinator.tasks.spawn(self._inquire()).add_done_callback(self.break_off)
 
     async def _inquire(self) -> None:
-        self._decided(await insist(self._coordinator.client, self._key, FindReceipt(self.txn), self._tell))
+        self._decided(await ask_until_answered(self._coordinator.client, self._key, FindReceipt(self.txn), self._tell))
 
     def break_off(self, _cause: object) -> None:
         """No step follows, so a client without an answer gets 40003."""

@@ -16,7 +16,7 @@ from tests.sim.commits.lone_scenes import warm_up
 pytestmark = pytest.mark.interpreted
 
 
-@pytest.mark.parametrize(("step", "added"), [("_make", 0), ("_check", 0), ("_conclude", 1)])
+@pytest.mark.parametrize(("step", "added"), [("_run_attempt", 0), ("_check", 0), ("_conclude", 1)])
 def test_a_commit_is_answered_and_frees_its_rows(step: str, added: int) -> None:
     seen: list[object] = []
 

@@ -233,9 +233,11 @@ async def test_a_commit_in_doubt_tells_nobody_before_it_is_known(refusal: str, t
         await run(session, "NOTIFY a, 'later'")
         assert heard.take() == ["later"]
         with (
-            patch.object(CommitProcess, "_make", side_effect=DatabaseError("no", refusal)) if refusal else nullcontext()
+            patch.object(CommitProcess, "_run_attempt", side_effect=DatabaseError("no", refusal))
+            if refusal
+            else nullcontext()
         ):
-            commit._in_task(commit._begin_slowly())
+            commit._in_task(commit._prepare_attempt())
             await until(lambda: commit._transaction.state not in (TxnState.COMMITTING, TxnState.PREWRITING))
         assert heard.take() == told
 
