@@ -293,7 +293,12 @@ class Conversation:
     def at_rest(self) -> bool:
         """Whether nothing of the client's is lost if the session ends between two messages."""
         session = self.session
-        return not session.in_block and session.settled and not self._skipping and not self._extended.portals
+        return (
+            not session.in_block
+            and not session.has_implicit_transaction
+            and not self._skipping
+            and not self._extended.portals
+        )
 
     async def _answer(self, kind: int, body: bytes) -> None:
         begun, self._begun = self._begun, None
@@ -525,7 +530,7 @@ class Conversation:
         return False
 
     def _try_ready(self) -> bool:
-        if not self._extended.settled():
+        if not self._extended.try_end_transaction():
             return False
         self.ready()
         return True

@@ -471,10 +471,10 @@ class Extended:
 
     # ---- the end of a transaction --------------------------------------------------------------------
 
-    def settled(self) -> bool:
-        """Whether a Sync has nothing to commit or to close; forgets portals that end there."""
+    def try_end_transaction(self) -> bool:
+        """Do the work of a Sync if it needs no waiting. Return False if it has to commit, or to close a cursor."""
         session = self.session
-        if not session.settled:
+        if session.has_implicit_transaction:
             return False
         if session.in_block:
             return True

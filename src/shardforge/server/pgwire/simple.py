@@ -102,7 +102,7 @@ class Simple:
             self._answer_with(outcome)
             known, self._known, self._unsent, self._stage = self._known, None, None, _Stage.COMMIT
             self._conversation.log_done(known)
-        if not self._session.settled:
+        if self._session.has_implicit_transaction:
             self._conversation.parked = self._session.park_commit()
             return False
         self._conversation.ready()

@@ -302,7 +302,7 @@ class Session(SessionState):
 
     async def finish_implicit(self) -> None:
         """Commit the implicit transaction, if no BEGIN has been given."""
-        if not self.settled:
+        if self.has_implicit_transaction:
             await self.commit()
 
     async def cause_of(self, error: DatabaseError) -> DatabaseError:
@@ -337,7 +337,7 @@ class Session(SessionState):
         if self.status == "I" and self._transaction is None:
             self.transaction_us = self.statement_us
             self.has_lasting_effects = False
-            if self.config_changes != self.instance.live.changes and self.settled:
+            if self.config_changes != self.instance.live.changes and not self.has_implicit_transaction:
                 self.config_changes = self.instance.live.changes
                 self.settings.inherit(defaults_of(self.instance.live))
                 self.adopt_transaction_defaults()
@@ -388,7 +388,7 @@ class Session(SessionState):
 
     def _is_alone(self, change: OneRow) -> bool:
         """Whether a change would be all that its transaction does, at READ COMMITTED."""
-        if self.status != "I" or not self.settled or not change.is_self_contained:
+        if self.status != "I" or self.has_implicit_transaction or not change.is_self_contained:
             return False
         return self.settings.sees_newest and not self.read_only and self.commits_plainly
 
@@ -506,7 +506,7 @@ class Session(SessionState):
         return result
 
     async def _execute(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
-        alone = self.status == "I" and self.settled
+        alone = self.status == "I" and not self.has_implicit_transaction
         try:
             return await self._execute_once(text, params)
         except DatabaseError as error:

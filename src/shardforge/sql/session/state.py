@@ -308,9 +308,11 @@ class SessionState(Process):
         return self._context is None or not self._context.deferral
 
     @property
-    def settled(self) -> bool:
-        """Whether there is no implicit transaction to commit: none at all, or a block."""
-        return self.status != "I" or (self._transaction is None and self.overlay is None and not self.settings.mark())
+    def has_implicit_transaction(self) -> bool:
+        """Whether statements outside BEGIN have left something to commit: a transaction, DDL or changed settings."""
+        if self.status != "I":
+            return False
+        return self._transaction is not None or self.overlay is not None or bool(self.settings.mark())
 
     def _begin_for_channels(self, command: str) -> None:
         """LISTEN, UNLISTEN and NOTIFY take effect at a commit, so they need a transaction, also without BEGIN."""

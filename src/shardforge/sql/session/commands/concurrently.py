@@ -128,7 +128,7 @@ def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
 
 def _begins(session: SessionState) -> bool:
     """Whether nothing came before in the transaction."""
-    return not session.in_block and session.settled
+    return not session.in_block and not session.has_implicit_transaction
 
 
 def _check_alone(session: SessionState, statement: str) -> None:
