@@ -17,7 +17,7 @@ from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.session.commands.ddl_context import begin_ddl
+from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import Isolation
 from tests.inprocess import open_feeds, run, running_node, session_of

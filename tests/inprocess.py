@@ -14,7 +14,7 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.leader.watches import Watcher
-from shardforge.sql.session.scripts import statements
+from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.txn.coordinator import Coordinator

@@ -9,8 +9,8 @@ import pytest
 from shardforge.rpc.links import Links
 from shardforge.shard.calls.messages import OnePhaseCommit
 from shardforge.sim.run import simulate
-from shardforge.sql.session.cluster.advisory_client import ADVISORY, AdvisoryClient
-from shardforge.sql.session.cluster.advisory_table import AdvisoryTable
+from shardforge.sql.session.shared.advisory_client import ADVISORY, AdvisoryClient
+from shardforge.sql.session.shared.advisory_table import AdvisoryTable
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed

@@ -29,8 +29,8 @@ from shardforge.shard.calls.messages import (
 from shardforge.shard.state.command import Commit, Ingest, Piece, PrepareFile
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import encoding, jobs, sources
+from shardforge.sql.copy import bulk
 from shardforge.sql.ddl.backfill import by_workers
-from shardforge.sql.session.copy import bulk
 from shardforge.sql.session.session import Session
 from shardforge.txn.bulk import pieces
 from tests.asynchronous import given_by

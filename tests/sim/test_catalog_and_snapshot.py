@@ -19,8 +19,8 @@ from shardforge.sql.ddl import databases
 from shardforge.sql.ddl.tables import partition_changes
 from shardforge.sql.execute.context import Run
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session.parked_rows import ParkedChange, ParkedRead
-from shardforge.sql.session.plan_cache import shared_plans
+from shardforge.sql.session.fastpath.parked_rows import ParkedChange, ParkedRead
+from shardforge.sql.session.preparing import shared_plans
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import readiness

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.sql.session.subscriptions.first_copy import FirstCopy
+from shardforge.sql.subscriptions.first_copy import FirstCopy
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SceneClient, run_scene
 from tests.sim.test_ddl import as_scene, clients_with_table, nothing_is_locked

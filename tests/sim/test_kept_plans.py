@@ -12,8 +12,8 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.routines.fragments import value_of
 from shardforge.sql.session.plan_cache.cache import PlanCache
-from shardforge.sql.session.plan_cache.recording import RecordingCatalog, _RecordingMap
-from shardforge.sql.session.plan_cache.shared_plans import _recorded
+from shardforge.sql.session.preparing.recording import RecordingCatalog, _RecordingMap
+from shardforge.sql.session.preparing.shared_plans import _recorded
 from tests.inprocess import run, run_text
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene

@@ -10,7 +10,7 @@ import pytest
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import encoding
-from shardforge.sql.session.copy import bulk
+from shardforge.sql.copy import bulk
 from shardforge.txn.transaction import Transaction
 from tests.sim.seeds import assert_noticed
 from tests.slow import slow_after

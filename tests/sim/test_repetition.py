@@ -11,7 +11,7 @@ from shardforge.server.pgwire import frontend
 from shardforge.shard.calls.messages import OnePhaseCommit
 from shardforge.shard.leader.leader import lost_locks
 from shardforge.sim.driver import message
-from shardforge.sql.session.repetition import REPETITIONS_MAX
+from shardforge.sql.session.transaction.repetition import REPETITIONS_MAX
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.transaction import Transaction
 from tests.sim.commit_scenes import CLIENT, Stage, add, play

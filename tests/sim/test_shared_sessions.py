@@ -10,7 +10,7 @@ from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.state.descriptor import META_START
 from shardforge.sql.catalog.progress import CopyProgress
 from shardforge.sql.session.cluster import lock_view
-from shardforge.sql.session.cluster.notifications import NOTIFY
+from shardforge.sql.session.shared.notifications import NOTIFY
 from tests.sim.scenes import Cluster, run_scene, until
 
 

@@ -25,6 +25,7 @@ from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import SUPERUSER
 from shardforge.shard.services import ShardServices
+from shardforge.sql.assembly import share
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.passwords import secret_of
 from shardforge.sql.catalog.purge import Purger
@@ -33,17 +34,16 @@ from shardforge.sql.columnar.copy import ColumnarCopy
 from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.columnar.sharing import CopyService, SharedCopy
-from shardforge.sql.session.background_analysis import summarize
-from shardforge.sql.session.cluster.sharing import share
+from shardforge.sql.session.background.analysis import summarize
+from shardforge.sql.session.background.library_checks import LibraryChecks
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.library_checks import LibraryChecks
 from shardforge.sql.session.plan_cache.cache import PlanCache
-from shardforge.sql.session.process_ids import ProcessIds
+from shardforge.sql.session.resources.temporary import look_after_orphans
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.subscriptions.workers import run_subscriptions
-from shardforge.sql.session.temporary import look_after_orphans
+from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.statistics.renewal import Renewer
+from shardforge.sql.subscriptions.workers import run_subscriptions
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.sql.virtual import virtual_tables
 from shardforge.storage.spill import SpillSpace

@@ -25,7 +25,7 @@ from shardforge.shard.services import ShardServices
 from shardforge.sql.catalog.stale import StaleCatalog, defaults_of
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
-from shardforge.sql.session.process_ids import ProcessIds
+from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.virtual import virtual_tables
 from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.stale.closed import ClosedTimestamps, closed_now

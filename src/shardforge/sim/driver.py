@@ -13,7 +13,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.server.pgwire import frontend
 from shardforge.server.pgwire.backend import message
 from shardforge.server.pgwire.connection import Connection
-from shardforge.sql.session.outcome import Row
+from shardforge.sql.session.results.outcome import Row
 from shardforge.sql.types import oids
 
 _START: Final = b"\0\3\0\0user\0shardforge\0"

@@ -13,7 +13,7 @@ import pytest
 
 from bench.servers import free_port
 from shardforge.adapters.long_turns import LONG_SECONDS
-from shardforge.sql.session.plan_cache import shared_plans
+from shardforge.sql.session.preparing import shared_plans
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
 

@@ -17,7 +17,7 @@ from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Server
 from shardforge.migration.sides import Sides
 from shardforge.migration.switch import Switch
-from shardforge.sql.session.subscriptions import moves
+from shardforge.sql.subscriptions import moves
 from tests.e2e.commands import command
 from tests.e2e.waiting import until
 

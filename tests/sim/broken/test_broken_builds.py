@@ -24,11 +24,11 @@ from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.fastpath import at_once
-from shardforge.sql.session.replication.decoder import Decoder
-from shardforge.sql.session.replication.functions import ReplicationFunctions
-from shardforge.sql.session.replication.slots import SessionSlots
-from shardforge.sql.session.subscriptions.applier import Applier
+from shardforge.sql.replication.decoder import Decoder
+from shardforge.sql.replication.functions import ReplicationFunctions
+from shardforge.sql.replication.slots import SessionSlots
 from shardforge.sql.session.transaction import commit_key
+from shardforge.sql.subscriptions.applier import Applier
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed

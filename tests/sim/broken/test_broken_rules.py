@@ -24,8 +24,8 @@ from shardforge.sim.clients import REFUSED, rows_of
 from shardforge.sim.cluster import MAX_STALENESS_MS
 from shardforge.sim.network import RAFT
 from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.session.reading.stale_reads import StaleReading
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.transaction.stale_reads import StaleReading
 from shardforge.storage import mvcc
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.feeds.history import History

@@ -14,8 +14,8 @@ from shardforge.shard.leader import lone_changes, lone_waits
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.lone_changes import Draft, LoneChanges
 from shardforge.shard.leader.lone_waits import LoneWait
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.routing.changes import RoutedChange
 from shardforge.txn.deadlock import DeadlockSearch
 from tests.sim.commit_scenes import CHILDREN, CLIENT, Scene, Stage, add, assert_fails, moment, play, read
 from tests.sim.commits.test_routed_changes import teach

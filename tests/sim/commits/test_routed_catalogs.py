@@ -11,9 +11,9 @@ import pytest
 from shardforge.shard.calls.messages import Allocate, ChangeRow, LockRow, ReadKeys, Renew, RunQuery
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
-from shardforge.sql.session.parked_rows import ParkedRead
-from shardforge.sql.session.routing.guests import Guests
-from shardforge.sql.session.routing.queries import RoutedQuery
+from shardforge.sql.session.fastpath.parked_rows import ParkedRead
+from shardforge.sql.session.fastpath.routing.guests import Guests
+from shardforge.sql.session.fastpath.routing.queries import RoutedQuery
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.transaction import Transaction

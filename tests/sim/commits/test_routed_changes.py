@@ -17,9 +17,9 @@ from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.execute.fastpath import onerow
 from shardforge.sql.parse import parse
-from shardforge.sql.session.routing.changes import RoutedChange
-from shardforge.sql.session.routing.guests import Guests, _Guest
-from shardforge.sql.session.routing.route import Standing
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange
+from shardforge.sql.session.fastpath.routing.guests import Guests, _Guest
+from shardforge.sql.session.plan_cache.route import Standing
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.transaction import readiness
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from shardforge.shard.calls.messages import Finish, Renew, RunQuery
-from shardforge.sql.session.routing import confinement, queries
-from shardforge.sql.session.routing.guests import Guests
+from shardforge.sql.session.fastpath.routing import queries
+from shardforge.sql.session.fastpath.routing.guests import Guests
+from shardforge.sql.session.plan_cache import confinement
 from shardforge.txn.spans import SpanScan
 from tests.sim.commit_scenes import SNAPSHOT, Scene, Stage, add, assert_fails, moment, play
 from tests.sim.commits.test_routed_changes import calls_of, commit_before_the_call, teach

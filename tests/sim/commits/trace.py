@@ -25,7 +25,7 @@ from shardforge.shard.transport import wire
 from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sql.execute.row_reader import RowReader
-from shardforge.sql.session.routing import messages as routed
+from shardforge.sql.session.fastpath.routing import messages as routed
 from tests.sim.commit_scenes import CLIENT, Stage, moment
 from tests.sim.scenes import boundary_of, now
 

@@ -13,7 +13,7 @@ from shardforge.server.pgwire.connection import Connection
 from shardforge.server.pgwire.flow import Flow
 from shardforge.shard.calls.messages import LockRow, OnePhaseCommit, ReadKeys
 from shardforge.shard.leader.local import LocalLeader
-from shardforge.sql.session.parked_rows import ParkedChange
+from shardforge.sql.session.fastpath.parked_rows import ParkedChange
 from shardforge.sql.session.session import Session
 from tests.sim.commit_scenes import Scene, Stage, add, moment, play, read
 from tests.sim.mutation import mutated

@@ -11,9 +11,9 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.sim.clients import rows_of
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.replicated import Subscriber
+from shardforge.sql.replication import pauses
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.subscriptions import pauses
-from shardforge.sql.session.subscriptions.applier import Applier
+from shardforge.sql.subscriptions.applier import Applier
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
 

@@ -107,7 +107,7 @@ DOORS = {
         "sql/columnar/queries.py",
         "sql/columnar/sharing.py",
         "sql/columnar/table_copy.py",
-        "sql/session/copy/columns.py",
+        "sql/copy/columns.py",
         "sql/types/collation/columns.py",
         "storage/rows/key_order.py",
         "storage/sst/long_scans.py",

@@ -11,8 +11,8 @@ import pytest
 from shardforge.client import AsyncClient
 from shardforge.errors import ConsensusError, serialization_failure
 from shardforge.node import Node
-from shardforge.sql.session import temporary
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.resources import temporary
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.transaction import Transaction
 from tests.grpc_node import check

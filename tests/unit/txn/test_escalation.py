@@ -10,7 +10,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.shard.locks import key_spans
 from shardforge.shard.locks.key_spans import KeySpans
-from shardforge.sql.session.copy import bulk
+from shardforge.sql.copy import bulk
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.slow import slow_after
 from tests.unit.sql.bulk.test_copy import copied

@@ -35,15 +35,15 @@ from shardforge.server.grpc.values import (
 )
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.execute.reshaping import run_undescribed
-from shardforge.sql.session.cursors import once
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.plan_cache.statements import check_parameter_count
+from shardforge.sql.session.preparing.statements import check_parameter_count
 from shardforge.sql.session.process import Origin
-from shardforge.sql.session.repetition import repeated
+from shardforge.sql.session.results.cursors import once
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.transaction.commit_key import COMMITTED_BEFORE, committed_before
+from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.v1 import database_pb2 as pb
 
 if TYPE_CHECKING:

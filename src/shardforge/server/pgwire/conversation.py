@@ -44,11 +44,11 @@ from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.simple import Simple
 from shardforge.server.pgwire.statement_timer import StatementTimer
 from shardforge.server.sessions import shutdown_error
-from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.parked import Parked
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.repetition import repeated
-from shardforge.sql.session.routing.changes import RoutedChange
+from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.parked import Parked
+from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import parts
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.output import Output
-from shardforge.sql.session.copy.binary import HEADER, TRAILER
-from shardforge.sql.session.copy.statement import BinaryOut
-from shardforge.sql.session.outcome import CopyIn, CopyOut
+from shardforge.sql.copy.binary import HEADER, TRAILER
+from shardforge.sql.copy.statement import BinaryOut
+from shardforge.sql.session.results.outcome import CopyIn, CopyOut
 
 COPY_DATA, COPY_DONE, COPY_FAIL = b"dcf"
 _FLUSH, _SYNC = b"HS"

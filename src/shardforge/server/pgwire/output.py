@@ -18,7 +18,7 @@ from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.charsets import to_client
 from shardforge.server.pgwire.rows import Shape, Shapes
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.session.outcome import Outcome, Row
+from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from shardforge.server.formats import REMEMBERED_MAX, Encoder, encoder, expand
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.row_writer import RowWriter
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.session.outcome import Row
+from shardforge.sql.session.results.outcome import Row
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types.cells import CellWriter
 from shardforge.sql.types.encodings import text_sender

@@ -19,13 +19,13 @@ from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.streaming import stream
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
+from shardforge.sql.replication import commands as replication
 from shardforge.sql.session.commands.explain import is_generic_explain
 from shardforge.sql.session.commands.prepared_sql import fetches_binary
-from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.parked import Parked
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.replication import commands as replication
-from shardforge.sql.session.scripts import statements
+from shardforge.sql.session.preparing.scripts import statements
+from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.parked import Parked
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

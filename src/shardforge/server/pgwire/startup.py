@@ -16,7 +16,7 @@ from shardforge.server.pgwire.greeting import Greeting
 from shardforge.server.pgwire.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import unknown_verifier, usable_verifier
-from shardforge.sql.session.replication.commands import physical
+from shardforge.sql.replication.commands import physical
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

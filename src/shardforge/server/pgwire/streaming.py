@@ -12,7 +12,7 @@ from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, OutOfStepError
 from shardforge.server.pgwire.greeting import Closed
 from shardforge.server.pgwire.output import Output
-from shardforge.sql.session.replication.sender import Sender
+from shardforge.sql.replication.sender import Sender
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

@@ -20,7 +20,7 @@ from shardforge.ports import Upstream
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
-from shardforge.sql.session.replication import pgoutput
+from shardforge.sql.replication import pgoutput
 from shardforge.sql.session.session import Session
 
 ACCOUNTS = 6

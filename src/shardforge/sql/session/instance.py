@@ -21,12 +21,12 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
-from shardforge.sql.session.channels import Channels
-from shardforge.sql.session.cluster.advisory_client import AdvisoryClient
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process import Process
-from shardforge.sql.session.process_ids import ProcessIds
+from shardforge.sql.session.shared.advisory_client import AdvisoryClient
+from shardforge.sql.session.shared.channels import Channels
+from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry.counters import Telemetry

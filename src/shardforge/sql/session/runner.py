@@ -8,8 +8,8 @@ from typing import Any, Protocol
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Statement
-from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import Outcome, Row
 
 
 class Runner(Protocol):

@@ -32,35 +32,35 @@ from shardforge.sql.execute.fastpath.onerow import ChangeByKey, OneRow
 from shardforge.sql.execute.fastpath.parameters import MissingRow
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
+from shardforge.sql.replication.functions import ReplicationFunctions
+from shardforge.sql.replication.slots import SessionSlots
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session import temporary
-from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.commands import dispatch
-from shardforge.sql.session.commands.ddl_context import SessionDdl
-from shardforge.sql.session.cursors import close_cursors, cursor_over, end_cursors, returned
-from shardforge.sql.session.info.introspection import Introspection
+from shardforge.sql.session.ddl.context import SessionDdl
+from shardforge.sql.session.fastpath.parked_rows import ParkedChange, ParkedRead
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange
+from shardforge.sql.session.fastpath.routing.queries import route_query
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.large_objects import LargeObjects
-from shardforge.sql.session.outcome import Outcome, Row, changed_one, selected
-from shardforge.sql.session.parked import Parked
-from shardforge.sql.session.parked_rows import ParkedChange, ParkedRead
+from shardforge.sql.session.introspection import Introspection
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
-from shardforge.sql.session.plan_cache.lookup import Request, find
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
-from shardforge.sql.session.plan_cache.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
+from shardforge.sql.session.preparing.lookup import Request, find
+from shardforge.sql.session.preparing.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
-from shardforge.sql.session.repetition import repeated
-from shardforge.sql.session.replication.functions import ReplicationFunctions
-from shardforge.sql.session.replication.slots import SessionSlots
-from shardforge.sql.session.routing.changes import RoutedChange
-from shardforge.sql.session.routing.queries import route_query
+from shardforge.sql.session.resources import temporary
+from shardforge.sql.session.resources.advisory import SessionLocks
+from shardforge.sql.session.resources.large_objects import LargeObjects
+from shardforge.sql.session.results.cursors import close_cursors, cursor_over, end_cursors, returned
+from shardforge.sql.session.results.outcome import Outcome, Row, changed_one, selected
+from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit, on_commit, readiness, shared_snapshots
 from shardforge.sql.session.transaction.commit import ParkedCommit
 from shardforge.sql.session.transaction.read_only import refusal
+from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.sql.session.transaction.timeout import TransactionTimer
 from shardforge.txn.coordinator import Transaction

@@ -19,22 +19,22 @@ from shardforge.sql.execute.context import Account
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session.channels import SessionChannels
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.statements import Statements
-from shardforge.sql.session.cursors import Cursor
-from shardforge.sql.session.gaps import GapNotices
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.names import Names, names_of
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Origin, Process
+from shardforge.sql.session.reading import as_of
+from shardforge.sql.session.reading.gaps import GapNotices
+from shardforge.sql.session.reading.stale_reads import StaleReading
+from shardforge.sql.session.results.cursors import Cursor
 from shardforge.sql.session.runner import Runner
+from shardforge.sql.session.settings.names import Names, names_of
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.session.transaction import as_of
-from shardforge.sql.session.transaction.sequence_use import SequenceUse
-from shardforge.sql.session.transaction.stale_reads import StaleReading
+from shardforge.sql.session.shared.channels import SessionChannels
+from shardforge.sql.session.shared.sequence_use import SequenceUse
 from shardforge.txn.coordinator import Coordinator, Transaction
 
 

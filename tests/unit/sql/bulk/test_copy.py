@@ -13,9 +13,9 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.bulk import jobs, lines, stored
 from shardforge.sql.catalog.purge import Purger
+from shardforge.sql.copy import bulk
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.writer import BulkWriter
-from shardforge.sql.session.copy import bulk
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 

@@ -168,6 +168,6 @@ def test_entries_of_inverted_indexes(kind: str) -> None:
 
 def test_the_node_itself_loads_neither_numpy_nor_pyarrow_for_bulk_work() -> None:
     """It would stand still for a quarter of a second, on a busy machine for an election's time."""
-    modules = "shardforge.sql.session.copy.bulk, shardforge.sql.ddl.backfill.by_workers"
+    modules = "shardforge.sql.copy.bulk, shardforge.sql.ddl.backfill.by_workers"
     program = f"import sys, {modules}; sys.exit(bool({{'numpy', 'pyarrow'}} & set(sys.modules)))"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -11,9 +11,9 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bulk.messages import Settings, TextFormat
 from shardforge.sql.bulk.texts import DoubtError, TextReader
 from shardforge.sql.catalog.descriptors import Column
-from shardforge.sql.session.copy.fields import field_reader
-from shardforge.sql.session.copy.format import CopyFormat
-from shardforge.sql.session.copy.lines import LineReader
+from shardforge.sql.copy.fields import field_reader
+from shardforge.sql.copy.format import CopyFormat
+from shardforge.sql.copy.lines import LineReader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion, input_function
 from shardforge.storage.rows.rowblocks import BlockWriter

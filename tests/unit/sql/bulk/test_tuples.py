@@ -12,8 +12,8 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.sql.bulk import tuples
 from shardforge.sql.bulk.framing import numeric_text
-from shardforge.sql.session.copy import bulk
-from shardforge.sql.session.copy.binary import HEADER, TRAILER, tuple_writer
+from shardforge.sql.copy import bulk
+from shardforge.sql.copy.binary import HEADER, TRAILER, tuple_writer
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sql.session import leftovers
+from shardforge.sql.session.ddl import leftovers
 from tests.inprocess import run, run_script, running_node, session_of
 
 USE = "CREATE TABLE t (id serial, k int UNIQUE); INSERT INTO t (k) VALUES (1); SELECT * FROM t WHERE k = 1"

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.session.commands.ddl_context import begin_ddl
+from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.collation import icu, orders
 

@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.node import Node
 from shardforge.sql.functions.textsearch.parser import tokens
-from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.beside_writers import play as play_with

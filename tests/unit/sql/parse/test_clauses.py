@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.parse import parse
-from shardforge.sql.session.commands import ddl_context
+from shardforge.sql.session.ddl import context as ddl_context
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_prepared, run_script, running_node, session_of
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from unittest.mock import patch
 
-from shardforge.sql.session.subscriptions import applier
-from shardforge.sql.session.subscriptions.source import Source
+from shardforge.sql.subscriptions import applier
+from shardforge.sql.subscriptions.source import Source
 from tests.unit.sql.replication.mirrors import eventually, rows
 
 TABLES = """

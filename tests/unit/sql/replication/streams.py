@@ -6,7 +6,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 from shardforge.adapters.upstreams import LibpqUpstreams
-from shardforge.sql.session.replication import pgoutput
+from shardforge.sql.replication import pgoutput
 from tests.unit.sql.replication.mirrors import eventually
 
 CREATE = "SELECT pg_create_logical_replication_slot('s', 'pgoutput')"

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from shardforge.sql.execute.dml.journal import Journal
-from shardforge.sql.session.replication import order
-from shardforge.sql.session.subscriptions import applier
+from shardforge.sql.replication import order
+from shardforge.sql.subscriptions import applier
 from shardforge.txn.feeds import change_watcher
 from tests.unit.sql.replication.mirrors import mirror, rows
 

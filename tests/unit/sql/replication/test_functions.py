@@ -10,7 +10,7 @@ from io import BytesIO
 import asyncpg
 import pytest
 
-from shardforge.sql.session.replication import decoder, functions, pgoutput
+from shardforge.sql.replication import decoder, functions, pgoutput
 from shardforge.txn.feeds import feed
 from tests.pairs import pair
 from tests.unit.sql.replication.mirrors import eventually

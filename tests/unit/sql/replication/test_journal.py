@@ -10,7 +10,7 @@ import asyncpg
 import pytest
 
 from shardforge.sql.catalog.replication import journal
-from shardforge.sql.session.replication import pgoutput
+from shardforge.sql.replication import pgoutput
 from shardforge.storage import mvcc
 from tests.inprocess import MEMORY, running_node
 from tests.unit.sql.replication.streams import CREATE, sent

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardforge.sql.session.replication import slots
+from shardforge.sql.replication import slots
 from tests.unit.sql.replication.mirrors import eventually, mirror
 
 

@@ -11,7 +11,7 @@ import pytest
 from shardforge.sql.catalog.replication import row_positions
 from shardforge.sql.catalog.replication.row_positions import ROOM, SPARE, Positions, restart_position
 from shardforge.sql.catalog.replication.slots import Slot, decode_slot
-from shardforge.sql.session.replication import decoder, pgoutput
+from shardforge.sql.replication import decoder, pgoutput
 from shardforge.txn.feeds import feed
 from tests.pairs import pair
 from tests.unit.sql.replication.streams import CREATE, replicating, sent, start

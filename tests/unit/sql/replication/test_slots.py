@@ -7,7 +7,7 @@ import pytest
 
 from shardforge.errors import NetworkError
 from shardforge.ids import INFINITY
-from shardforge.sql.session.replication import pgoutput, slots
+from shardforge.sql.replication import pgoutput, slots
 from tests.pairs import pair
 from tests.unit.sql.replication.mirrors import eventually, rows
 from tests.unit.sql.replication.streams import CREATE, replicating, start

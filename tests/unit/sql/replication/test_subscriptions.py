@@ -8,7 +8,7 @@ import re
 import asyncpg
 import pytest
 
-from shardforge.sql.session.subscriptions.targets import Target
+from shardforge.sql.subscriptions.targets import Target
 from tests.unit.sql.replication.mirrors import eventually, mirror, rows
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node import Node
-from shardforge.sql.session.cluster import advisory_table
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.shared import advisory_table
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
 from tests.locks import until_blocked

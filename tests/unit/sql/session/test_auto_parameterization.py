@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.parse import kinds, lift, literals
-from shardforge.sql.session.scripts import statements
+from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 

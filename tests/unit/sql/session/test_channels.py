@@ -14,9 +14,9 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.server.pgwire import backend
-from shardforge.sql.session import channels
-from shardforge.sql.session.channels import Notification
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.shared import channels
+from shardforge.sql.session.shared.channels import Notification
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.states import TxnState
 from tests.inprocess import failure, run, run_script, running_node, session_of

@@ -17,7 +17,7 @@ from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes import concurrently
-from shardforge.sql.session.commands.ddl_context import begin_ddl
+from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.beside_writers import described, indexes_agree, nothing_is_held, stored

@@ -23,7 +23,7 @@ import hatch_build
 from shardforge.adapters.cycles import Marks, components
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.session.plan_cache import shared_plans
+from shardforge.sql.session.preparing import shared_plans
 from shardforge.sql.session.session import Session
 from tests.inprocess import run_script, run_text, running_node, session_of
 

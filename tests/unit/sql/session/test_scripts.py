@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.session.scripts import statements
+from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.session import Session
 from tests.inprocess import running_node, session_of
 from tests.wire import SYNC, TRUSTING, Wire, bind, execute, parse, query

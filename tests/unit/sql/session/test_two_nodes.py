@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncpg
 import pytest
 
-from shardforge.sql.session.commands import ddl_context
+from shardforge.sql.session.ddl import context as ddl_context
 from tests.pairs import pair
 from tests.peers import until
 

@@ -12,7 +12,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.sql.catalog.statistics import TableStatistics
-from shardforge.sql.session import background_analysis
+from shardforge.sql.session.background import analysis as background_analysis
 from shardforge.sql.statistics import renewal
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from tests.inprocess import MEMORY, run, run_script, running_node, session_of

@@ -1,11 +1,11 @@
-"""This package holds what the sessions of different processes share.
+"""This package holds the questions that a process asks the others about their sessions, and the answers to them.
 
-`sharing.share` joins an instance to the others for one membership. An instance for stale reads is never joined,
-and its sessions see only each other.
+`sql.assembly.share` makes an instance answer these questions. It is not called for an instance for stale reads, whose
+sessions therefore see only each other.
 
-    advisory_table  advisory_client    advisory locks at the controller, and in their holders' process
-    notifications                      NOTIFY to the processes that listen
-    activity  lock_view  backends      those questions, and what is made of their answers
-
-Invariant: a process counts as alive until the roster lacks it. Silence frees no lock and drops no message.
+    activity          pg_stat_activity, the progress views, the counters of tables, and the state of replication
+    lock_view         pg_locks
+    statements        pg_stat_statements
+    backends          the functions that cancel or end a session, and that find who blocks it
+    system_settings   the values of ALTER SYSTEM, which every process reloads
 """

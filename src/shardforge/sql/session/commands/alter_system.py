@@ -16,14 +16,15 @@ from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.sql.ddl.set_clauses import value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session.cluster.system_settings import change_settings
-from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.reading import as_of
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.settings.defaults import KEY_NAMES
 from shardforge.sql.session.settings.parameters import PARAMETERS, check_custom_name, normalized
 from shardforge.sql.session.settings.roles import IDENTITY
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction import as_of, read_only
+from shardforge.sql.session.transaction import read_only
 
 _OF_ONE_SESSION: Final = frozenset({*IDENTITY, *TRANSACTION_MODES, COMMIT_KEY, as_of.NAME})
 

@@ -9,8 +9,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.parse.options import options_by_name
-from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 
 Node = dict[str, Any]

@@ -18,7 +18,7 @@ from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.tables.alter_locks import detaches_concurrently
-from shardforge.sql.session.commands.ddl_context import begin_ddl
+from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.state import SessionState
 
 T = TypeVar("T")

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.copy import statement as copying
 from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
-from shardforge.sql.session import temporary
 from shardforge.sql.session.commands import (
     alter_system,
     concurrently,
@@ -27,18 +27,18 @@ from shardforge.sql.session.commands import (
     shard_view,
 )
 from shardforge.sql.session.commands import call as calling
-from shardforge.sql.session.commands.ddl_context import begin_ddl
-from shardforge.sql.session.copy import statement as copying
-from shardforge.sql.session.cursors import close_cursors
-from shardforge.sql.session.leftovers import forget_leftovers
-from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.parked import Parked
-from shardforge.sql.session.settings import restricted
+from shardforge.sql.session.ddl import restricted
+from shardforge.sql.session.ddl.context import begin_ddl
+from shardforge.sql.session.ddl.leftovers import forget_leftovers
+from shardforge.sql.session.resources import temporary
+from shardforge.sql.session.results.cursors import close_cursors
+from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.settings.roles import SESSION
 from shardforge.sql.session.settings.values import COMMIT_KEY
-from shardforge.sql.session.subscriptions import statements as subscribing
 from shardforge.sql.session.transaction import commit_key, read_only, shared_snapshots
+from shardforge.sql.subscriptions import statements as subscribing
 
 if TYPE_CHECKING:
     from shardforge.sql.session.plan_cache.prepared import Prepared

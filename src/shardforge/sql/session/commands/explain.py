@@ -14,8 +14,8 @@ from shardforge.sql.parse.options import flag
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.session.commands.explain_formats import FORMATS, without_costs
 from shardforge.sql.session.commands.prepared_sql import executed
-from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.readiness import Replanner, made_ready
 from shardforge.sql.types.oids import TEXT

@@ -11,11 +11,11 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.dispatch import on_current_catalog
 from shardforge.sql.ddl.views import materialized
-from shardforge.sql.session.commands.ddl_context import SessionDdl
-from shardforge.sql.session.cursors import spooled
-from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.ddl.context import SessionDdl
+from shardforge.sql.session.ddl.restricted import as_owner
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.settings.restricted import as_owner
+from shardforge.sql.session.results.cursors import spooled
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 

@@ -11,9 +11,9 @@ from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.routines.fragments import with_places
-from shardforge.sql.session.cursors import Cursor, RowSource, close_cursors, counted, fetched, once
-from shardforge.sql.session.outcome import Outcome
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
+from shardforge.sql.session.results.cursors import Cursor, RowSource, close_cursors, counted, fetched, once
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.table_locks import prepare_locked
 

@@ -15,10 +15,10 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Check, ForeignKey
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.session.commands.ddl_context import begin_ddl
-from shardforge.sql.session.outcome import Outcome
+from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.statements import constraints_to_revalidate
+from shardforge.sql.session.preparing.statements import constraints_to_revalidate
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 

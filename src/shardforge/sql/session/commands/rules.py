@@ -24,9 +24,9 @@ from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.parse.statements import parse_query
-from shardforge.sql.session.cursors import returned, spooled
-from shardforge.sql.session.outcome import Outcome, Row
 from shardforge.sql.session.plan_cache.prepared import Prepared, Step
+from shardforge.sql.session.results.cursors import returned, spooled
+from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.stored.rules import (
     ROWS,

@@ -1,9 +1,16 @@
-"""This package turns a parsed statement into a `Prepared` one, and shares plans among the sessions of a node.
+"""This package holds prepared statements, and the cache through which the sessions of a node share their plans.
 
-`lookup` finds a plan in the `cache`, and `shared_plans` makes one that is missing. `statements` binds and plans.
-`parameterize` turns literals into parameters, so that statements which differ only in their values share a plan.
-`values_plans` does the same for the rows of a long VALUES.
+The package `preparing` makes what is kept here.
 
-Invariant: a plan is made over a `recording` of the catalog, and runs only while its `dependencies` hold in the catalog
-of the session that runs it. That may be a catalog with uncommitted DDL (docs/design/plan-cache.md).
+    prepared       `Prepared`: a statement that is ready to run
+    cache          `PlanCache`: the plans that were used most recently
+    templates      the key of a statement without its literals
+    dependencies   the definitions and settings that a plan was made for
+    tables_used    the tables that a statement must lock
+    route          what a plan keeps in order to run at the leader of a shard
+    confinement    whether one value of the shard key confines a query
+    fingerprint    a number for a plan, which is the same in every process
+
+Invariant: a plan runs only while its `dependencies` hold in the catalog of the session that runs it. That may be a
+catalog with uncommitted DDL (docs/design/plan-cache.md).
 """

@@ -15,8 +15,8 @@ from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
+from shardforge.sql.session.plan_cache.route import Route
 from shardforge.sql.session.plan_cache.tables_used import TableUse
-from shardforge.sql.session.routing.route import Route
 from shardforge.sql.types.values import Array
 from shardforge.telemetry.statement_tallies import Tally
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.tablelocks import LockOwner
-from shardforge.sql.session.advisory import SessionLocks
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.outcome import Outcome
-from shardforge.sql.session.parked import Parked
+from shardforge.sql.session.resources.advisory import SessionLocks
+from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit import CommitProcess, unknown_outcome
 from shardforge.txn.coordinator import Transaction

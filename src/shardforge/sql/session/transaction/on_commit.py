@@ -13,8 +13,8 @@ from shardforge.sql.ddl import empty_at_commit, execute_ddl
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.replication.dependents import note_refilled
 from shardforge.sql.parse import parse
-from shardforge.sql.session import temporary
-from shardforge.sql.session.commands.ddl_context import SessionDdl
+from shardforge.sql.session.ddl.context import SessionDdl
+from shardforge.sql.session.resources import temporary
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit_key
 from shardforge.txn.coordinator import Transaction

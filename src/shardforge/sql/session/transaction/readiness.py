@@ -15,8 +15,9 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.reading import as_of
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction import as_of, older_snapshot, read_only
+from shardforge.sql.session.transaction import older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 

@@ -8,9 +8,9 @@ from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import DeferralMark
-from shardforge.sql.session.advisory import SessionLocks
-from shardforge.sql.session.cursors import Cursor
-from shardforge.sql.session.large_objects import LargeObjects
+from shardforge.sql.session.resources.advisory import SessionLocks
+from shardforge.sql.session.resources.large_objects import LargeObjects
+from shardforge.sql.session.results.cursors import Cursor
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.commit import given_back
 

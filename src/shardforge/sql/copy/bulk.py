@@ -1,0 +1,445 @@
+"""COPY FROM STDIN of many rows: a worker reads them (`sql.bulk`).
+
+The first bytes are kept until it is clear that many follow. Into a table without rows, keys to other tables and
+conditions the rows go as files: into new storage, which nobody can name. At the end the table gets it, as after a
+TRUNCATE; where others can name the table, that takes a lock, which this transaction must not keep: so only outside of a
+block. Rows of other tables are encoded by the worker, and locked and written by this transaction (`copy.encoded`).
+Where that leaves them to the worker, the transaction commits with the COPY, as nothing may read them before.
+
+Whatever a worker is not sure of is read by `CopyIn`, row by row; of two rows with one key just these two. So every
+error is the one that `CopyIn` finds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.encoding.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
+from shardforge.errors import TransactionError, serialization_failure
+from shardforge.scheduler import sliced
+from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.bulk.framing import frames, tuple_at
+from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
+from shardforge.sql.bulk.workers import Work
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Enum, Table
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.copy.binary import HEADER, TRAILER
+from shardforge.sql.copy.defaults import Defaults, Numbers, defaults_of
+from shardforge.sql.copy.encoded import EncodedRows
+from shardforge.sql.copy.format import CopyFormat
+from shardforge.sql.copy.from_stdin import PIECE_BYTES, CopyIn, Insertion
+from shardforge.sql.copy.lines import LineReader
+from shardforge.sql.ddl.backfill.by_rows import has_rows
+from shardforge.sql.ddl.backfill.writer import BulkWriter
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.session.ddl.context import SessionDdl
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.types.encodings import UTF8
+from shardforge.txn.coordinator import Isolation
+
+HELD_BYTES: Final = 1 << 20
+"""A COPY of fewer bytes goes row by row: about as long as a worker takes to start."""
+BLOCK_BYTES: Final = 4 << 20
+"""The size of the blocks that go to the worker."""
+TUPLE_BYTES_MAX: Final = 16 << 20
+"""From a larger tuple on, a binary COPY goes row by row."""
+
+LOCK_MS: Final = 1000
+"""How long others may keep the table before the rows go in beside them."""
+
+
+def fits(into: Insertion) -> bool:
+    """Whether a worker can read the rows of such a COPY: they are what is sent, and what is known before."""
+    table, form = into.table, into.form
+    return not (
+        not into.columns
+        or (form.binary and into.context.eval.settings.client_encoding != UTF8)
+        or form.header_match
+        or form.encoding != UTF8
+        or form.force_null
+        or form.force_not_null
+        or form.default is not None
+        or form.on_error is not None
+        or (form.csv and form.escape != form.quote)
+        or table.query is not None
+        or table.partitioning is not None
+        or any(column.generated for column in table.columns if not column.dropped)
+        or any(_needs_catalog(column.type_oid) for column in into.columns)
+        or any(column.type_oid in RECORD_OIDS for column in table.columns if not column.dropped)
+        or into.executable.changes_rows
+    )
+
+
+_OF_OBJECTS: Final = frozenset((24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191))
+"""The reg* types, whose texts are names. Those of composite types are read by the catalog too."""
+
+
+def _needs_catalog(type_oid: int) -> bool:
+    """Whether a type's texts are names that a worker does not know. It is told only the labels of enum columns."""
+    element = element_of(type_oid)
+    return (element or type_oid) in _OF_OBJECTS or element in ENUM_OIDS
+
+
+def _is_free(table: Table) -> bool:
+    """Whether a row is right if its values are: no expression, no look at other tables."""
+    return not (
+        table.triggers
+        or table.bound is not None
+        or table.checks
+        or table.foreign_keys
+        or any(column.domain for column in table.columns if not column.dropped)
+        or not all(index.plain and not index.exclusion for index in table.indexes)
+    )
+
+
+class BulkCopyIn:
+    """One COPY FROM STDIN."""
+
+    def __init__(self, session: SessionState, into: Insertion, again: Callable[[], Awaitable[Insertion]]) -> None:
+        """`again` makes another INSERT, once the table has changed."""
+        self.columns = len(into.columns)
+        self.binary = into.form.binary
+        self._session = session
+        self._into = into
+        self._rows: CopyIn | None = None
+        """The row-by-row reader, once it takes all that comes."""
+        self._by_rows = CopyIn(into)
+        self._again = again
+        self._held: list[bytes] = []
+        self._size = 0
+        self._limit = HELD_BYTES
+        self._load: _Load | EncodedRows | None = None
+        self._step: asyncio.Task[None] | None = None
+
+    @property
+    def rows(self) -> int:
+        """How many have come so far."""
+        if self._rows is not None:
+            return self._rows.rows
+        return 0 if self._load is None else self._load.rows
+
+    async def feed(self, data: bytes) -> None:
+        """Take the next piece of the stream."""
+        if self._rows is not None:
+            await self._rows.feed(data)
+            return
+        self._held.append(data)
+        self._size += len(data)
+        if self._size >= self._limit:
+            await self._pass_on(final=False)
+
+    async def finish(self) -> str:
+        """Store what is left."""
+        if self._load is not None:
+            await self._pass_on(final=True)
+            await self._settled()
+        if self._rows is None and isinstance(self._load, _Load):
+            if await self._load.finish():
+                return f"COPY {self._load.rows}"
+            await self._begin_again(self._load)
+        encoded = self._load if isinstance(self._load, EncodedRows) else None
+        if self._rows is None and encoded is not None:
+            await encoded.finish()
+        tag = await (await self._row_by_row()).finish()
+        if encoded is not None and encoded.kept:
+            await self._session.runner.commit()
+        return tag
+
+    async def close(self) -> None:
+        """The COPY is over, or given up."""
+        await cancel_all([self._step])
+        if self._load is not None:
+            await self._load.close()
+
+    async def _pass_on(self, *, final: bool) -> None:
+        """Give what is held to the worker, which works on it while more comes."""
+        await self._settled()
+        if self._rows is None and self._load is None:
+            form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
+            if form is not None:
+                self._use(self._into._replace(form=form))
+                self._load = await _begun(self._session, self._into, self._by_rows)
+            self._limit = BLOCK_BYTES
+        if self._load is None or self._rows is not None:
+            await self._row_by_row()
+            return
+        data, self._held, self._size = b"".join(self._held), [], 0
+        if self.binary:
+            data = self._whole_tuples(data, final=final)
+        self._step = asyncio.create_task(preemptible(self._take(self._load, data, final=final)), name="COPY")
+
+    def _without_header(self) -> CopyFormat | None:
+        """Take the usual header from what is held, and return the format of the rest. None: it has another one."""
+        data = sliced.joined(self._held)
+        if not data.startswith(HEADER):
+            return None
+        self._held = [data[len(HEADER) :]]
+        return dataclasses.replace(self._into.form, tuples_only=True)
+
+    def _whole_tuples(self, data: bytes, *, final: bool) -> bytes:
+        """The whole tuples; the rest is held. A wrong or large rest stays with them, for the worker to refuse."""
+        end = frames(data, self.columns).end
+        rest = data[end:]
+        if len(rest) > TUPLE_BYTES_MAX or (final and rest not in (b"", TRAILER)):
+            return data
+        if not final:
+            self._held.append(rest)
+        return data[:end]
+
+    def _use(self, into: Insertion) -> None:
+        """Insert with this statement from now on. Its format tells the readers of later rows how the stream began."""
+        self._into = into
+        self._by_rows = CopyIn(into)
+
+    async def _settled(self) -> None:
+        """Return when the worker has done what it was given. Raises what is wrong with that."""
+        step, self._step = self._step, None
+        if step is not None:
+            await step
+
+    async def _row_by_row(self) -> CopyIn:
+        """Let `CopyIn` have what is held, and all that follows."""
+        rows = self._rows = self._rows or self._by_rows
+        held, self._held = self._held, []
+        for data in held:
+            await rows.feed(data)
+        return rows
+
+    async def _take(self, load: _Load | EncodedRows, data: bytes, *, final: bool) -> None:
+        most = frames(data, self.columns).tuples if self.binary else data.count(b"\n") + final
+        left = await load.take(data, most, final=final)
+        if isinstance(load, EncodedRows):
+            if left is not None:
+                self._held.insert(0, left)
+                await self._row_by_row()
+            return
+        if load.twice is not None:
+            await self._blame(load, load.twice)
+        if left is None:
+            return
+        if load.rows and not await load.finish():
+            self._held.insert(0, left)
+            await self._begin_again(load)
+            return
+        if load.rows:  # the others go in beside them
+            self._use((await self._again())._replace(form=self._into.form))
+        self._by_rows.go_on(load.lines, load.rows)
+        await load.close()
+        self._load = encoded = await _encoded(self._session, self._into, self._by_rows, lines=load.lines)
+        if encoded is None:
+            self._held.insert(0, left)
+            await self._row_by_row()
+        else:
+            await self._take(encoded, left, final=final)
+
+    async def _begin_again(self, load: _Load) -> None:
+        """Others use the table: insert what was loaded row by row."""
+        held, self._held = self._held, []
+        self._by_rows.go_on(int(self._into.form.header), 0)
+        async for data in load.all_lines():
+            await self._by_rows.feed(data)
+        self._held = held
+        await self._row_by_row()
+
+    async def _blame(self, load: _Load, twice: Twice) -> None:
+        """Insert two rows with one key: the second one is the error."""
+        for row in twice:
+            line, number = await load.line_of(row, self._into)
+            self._by_rows.go_on(number, row)
+            await self._by_rows.feed(line)
+            await self._by_rows.finish()
+        raise serialization_failure()  # two keys with one hash, which is not to be expected in a lifetime
+
+
+class _Load:
+    """Rows on their way into the new storage of a table."""
+
+    def __init__(self, ddl: Ddl, work: Work, old: Table, new: Table, numbers: Numbers) -> None:
+        self._ddl = ddl
+        self._work = work
+        self._old, self._new = old, new
+        self._numbers = numbers
+        self._writer = BulkWriter(ddl, codec.Dropped(new))
+        self.rows = 0
+        self.lines = 0
+        """Lines of the stream before those that are left."""
+        self.twice: Twice | None = None
+
+    async def take(self, data: bytes, most: int, *, final: bool) -> bytes | None:
+        """Store rows, `most` at most. What is returned is left for somebody else, with all that follows."""
+        numbers = await self._numbers.allocate(most)
+        found: Progress = await self._work.call("feed", data, final, numbers, kind=Progress)
+        left = found.left or None
+        if found.full or ((found.done or left) and found.rows):
+            self.twice = await self._writer.link(self._work)
+        if self.twice is None and (found.done or left) and found.rows:
+            self.twice = await self._twice()
+        self.rows, self.lines = found.rows, found.lines
+        return left
+
+    async def _twice(self) -> Twice | None:
+        found: Twice | None = await self._work.call("twice", kind=Twice | None)
+        return found
+
+    async def line_of(self, row: int, into: Insertion) -> tuple[bytes, int]:
+        """The line or tuple of a row, and how many are before it."""
+        before, data, place = await self._work.call("line_of", row, kind=tuple[int, bytes, int])
+        if into.form.binary:
+            return tuple_at(data, len(into.columns), place), before + place
+        reader = LineReader(into.form)
+        lines = [*reader.feed(data), *reader.finish()]
+        return (lines[place] + into.form.line_end).encode(), before + place + sum(
+            line.count("\n") for line in lines[:place]
+        )
+
+    async def all_lines(self) -> AsyncIterator[bytes]:
+        """All that was loaded, as it came."""
+        offset = 0
+        while data := await self._work.call("sent", offset, kind=bytes):
+            yield data
+            offset += len(data)
+
+    async def finish(self) -> bool:
+        """Let the table have the rows once the transaction commits. False: others use it, or have written to it."""
+        ddl, rows = self._ddl, self.rows
+        self._numbers.used(rows)
+        if not rows:
+            return True
+        if not _is_private(ddl, self._old) and not await self._alone():
+            return False
+        if self._new.indexes[0].columns[-1].column_id == ROWID_COLUMN:
+            await ddl.store.row_numbers.continue_rowids_after(self._new.storage_id, rows)
+        await self._writer.finish()
+        await ddl.mark_dropped(self._old)
+        with ddl.permitted():
+            await ddl.put(self._new)
+        ddl.transaction.begin_statement()  # later ones see the rows
+        return True
+
+    async def _alone(self) -> bool:
+        """Whether the table is locked now, and still the one without rows that it was."""
+        ddl, old = self._ddl, self._old
+        try:
+            await ddl.store.locks.acquire(
+                ddl.ctx.lock_owner, old.id, TableLockMode.ACCESS_EXCLUSIVE, timeout_ms=LOCK_MS, name=old.name
+            )
+        except TransactionError:  # it took too long, or would take for ever
+            return False
+        ddl.ctx.catalog = ddl.store.refresh(ddl.ctx.catalog)
+        return ddl.catalog.table_by_id(old.id) == old and not await has_rows(ddl, old)
+
+    async def close(self) -> None:
+        """Let the worker go."""
+        await self._work.close()
+
+
+def _with_line_end(form: CopyFormat, pieces: list[bytes]) -> CopyFormat | None:
+    """The format with the end of the first line; None where the pieces do not tell it, or it has no newline."""
+    reader = LineReader(form)
+    for piece in pieces:
+        for start in range(0, len(piece), PIECE_BYTES):
+            reader.feed(piece[start : start + PIECE_BYTES])
+            if reader.eol:
+                return dataclasses.replace(form, line_end=reader.eol) if reader.eol.endswith("\n") else None
+    return None
+
+
+def _is_private(ddl: Ddl, table: Table) -> bool:
+    """Whether nobody else can name the table's rows: it was made or truncated in this transaction."""
+    known = ddl.store.current(ddl.catalog.database.name).table_by_id(table.id)
+    return known is None or known.storage_id != table.storage_id
+
+
+async def _begun(session: SessionState, into: Insertion, rows: CopyIn) -> _Load | EncodedRows | None:
+    """A load into the table; None where rows have to go one by one."""
+    table, workers = into.table, session.instance.workers
+    ddl = Ddl(SessionDdl(session))
+    if (
+        not _is_free(table)
+        or ddl.transaction.isolation is not Isolation.READ_COMMITTED
+        or (session.in_block and not _is_private(ddl, table))
+        or await has_rows(ddl, table)
+    ):
+        return await _encoded(session, into, rows)
+    defaults = defaults_of(session.catalog, into.context, into.executable)
+    if workers is None or not workers.available or defaults is None:
+        return None
+    new = replace(table, storage_id=await ddl.new_oid(), epoch=table.epoch + 1, version=table.version + 1)
+    numbers = _numbers(session, defaults)
+    sent = _sent(session, into._replace(table=new), defaults.constants, header=into.form.header)
+    work = await workers.take()
+    try:
+        await work.begin(LoadRequest(sent, str(work.folder), work.plain))
+    except BaseException:
+        await work.close()
+        raise
+    return _Load(ddl, work, table, new, numbers)
+
+
+def _numbers(session: SessionState, defaults: Defaults) -> Numbers:
+    """The values of the defaults' sequences. Raises: 42501 unless the user may use them."""
+    for sequence in defaults.sequences.values():
+        session.catalog_functions().check_use(sequence.id)
+    return Numbers(defaults.sequences, session.instance.catalog.sequences, session.sequences)
+
+
+def _is_unread(session: SessionState, into: Insertion) -> bool:
+    """Whether nothing reads the new rows before they are committed: no rule of the table, and no other statement."""
+    table, transaction = into.table, into.context.transaction
+    assert transaction is not None, "an INSERT has one"
+    return (
+        into.alone
+        and not session.in_block
+        and session.commits_plainly
+        and transaction.isolation is Isolation.READ_COMMITTED
+        and not transaction.has_written
+        and not table.triggers
+        and not any(key.deferrable or key.target == table.id for key in table.foreign_keys)
+        and not (table.bound and table.foreign_keys)  # which may be to the table that it is a part of
+        and not any(index.deferrable or index.exclusion for index in table.indexes)
+    )
+
+
+async def _encoded(session: SessionState, into: Insertion, rows: CopyIn, lines: int = 0) -> EncodedRows | None:
+    """Rows of whatever table, from a line on; None where they have to go one by one."""
+    workers, defaults = session.instance.workers, defaults_of(session.catalog, into.context, into.executable)
+    if workers is None or not workers.available or defaults is None:
+        return None
+    sent = _sent(session, into, defaults.constants, header=into.form.header and not lines)
+    numbers, unread = _numbers(session, defaults), _is_unread(session, into)
+    return await EncodedRows.begun(
+        session.instance.catalog.row_numbers, workers, sent, numbers, rows, lines, unread=unread
+    )
+
+
+def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, header: bool) -> Sent:
+    settings, form = session.settings, into.form
+    enums = {}
+    for column in into.columns:
+        found = session.catalog.type_by_id(column.type_oid)
+        if isinstance(found, Enum):
+            enums[column.type_oid] = {label.name: label.order for label in found.labels}
+    return Sent(
+        into.table,
+        tuple(column.id for column in into.columns),
+        constants,
+        TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end, form.binary),
+        header,
+        Settings(
+            settings.timezone,
+            settings.datestyle,
+            settings.intervalstyle,
+            settings.extra_float_digits,
+            settings.bytea_output,
+            settings.client_encoding,
+            settings.transaction_us,
+        ),
+        enums,
+    )

@@ -1,0 +1,154 @@
+"""COPY in the formats of Arrow and Parquet: results as typed columns, and rows from such files."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from typing import Final
+
+import pyarrow as pa
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import on_thread
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.columnar.arrow import schema_of, writer
+from shardforge.sql.columnar.arrow_texts import TextsOf, texts_of
+from shardforge.sql.columnar.files import WRITERS, FileReader, as_csv
+from shardforge.sql.columnar.queries import ArrowAnswers, ColumnarQueries
+from shardforge.sql.columnar.scales import scales_of
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import CopyIn as CopyInStream
+from shardforge.sql.session.results.outcome import Outcome, Row
+from shardforge.sql.session.settings.values import Settings
+
+BATCH_ROWS: Final = 8192
+"""Rows of the row engine that become one record batch."""
+
+
+class ColumnsOut:
+    """COPY TO STDOUT. Where the columnar copy answers, its columns go out without having been rows."""
+
+    binary = True
+
+    def __init__(
+        self,
+        prepared: Prepared,
+        outcome: Outcome,
+        form: str,
+        settings: Settings,
+        context: ExecContext,
+        columnar: ColumnarQueries | None,
+    ) -> None:
+        executable, found = prepared.executable, prepared.columns
+        assert executable is not None, "what is copied is a query"
+        assert found is not None, "it has columns"
+        self.columns = len(found)
+        self._outcome = outcome
+        self._schema = schema_of(found, scales_of(executable.plan.query, found))
+        self._writers = [
+            writer(field, column.type, settings) for field, column in zip(self._schema, found, strict=True)
+        ]
+        self._form = form
+        self._count = 0
+        if context.large is not None and columnar is not None:  # asked when the first rows are
+            context.large = ArrowAnswers(columnar, self._schema, self._writers)
+
+    async def pieces(self) -> AsyncGenerator[bytes, None]:
+        """The file."""
+        file = WRITERS[self._form](self._schema)
+        async for batch in self._batches():
+            self._count += batch.num_rows
+            piece = on_thread(file.write, batch)
+            if piece:
+                yield piece
+        yield on_thread(file.end)
+
+    async def _batches(self) -> AsyncIterator[pa.RecordBatch]:
+        if self._outcome.batches is None:
+            if self._outcome.rows:
+                yield self._made(self._outcome.rows)
+            return
+        held: list[Row] = []
+        async for found in self._outcome.batches:
+            if isinstance(found, pa.RecordBatch):
+                yield found
+                continue
+            held += found
+            if len(held) >= BATCH_ROWS:
+                yield self._made(held)
+                held = []
+        if held:
+            yield self._made(held)
+
+    def _made(self, rows: Sequence[Row]) -> pa.RecordBatch:
+        if not self._writers:
+            return pa.RecordBatch.from_struct_array(pa.array([{}] * len(rows), pa.struct([])))
+        arrays = [write(values) for write, values in zip(self._writers, zip(*rows, strict=True), strict=True)]
+        return pa.RecordBatch.from_arrays(arrays, schema=self._schema)
+
+    def tag(self) -> str:
+        """COPY and the number of rows."""
+        return f"COPY {self._count}"
+
+
+class ColumnsIn:
+    """COPY FROM STDIN. The file is complete on disk before its first row is stored; it goes on as CSV from there."""
+
+    binary = True
+
+    def __init__(
+        self, stream: CopyInStream, context: ExecContext, table: Table, columns: Sequence[Column], form: str
+    ) -> None:
+        """`stream` takes the CSV."""
+        self.columns = len(columns)
+        self._stream = stream
+        self._table = table.name
+        self._columns = columns
+        self._form = form
+        self._file = context.spill.file()
+
+    @property
+    def rows(self) -> int:
+        """How many have come so far."""
+        return self._stream.rows
+
+    async def feed(self, data: bytes) -> None:
+        """Take the next piece of the file."""
+        self._file.write(data)
+
+    async def finish(self) -> str:
+        """Store the rows."""
+        with self._file, self._file.opened() as opened:
+            file = on_thread(FileReader, self._form, opened)
+            places = self._matched(file.schema)
+            batches = file.batches()
+            while (batch := on_thread(next, batches, None)) is not None:
+                await self._stream.feed(on_thread(as_csv, batch, places))
+        return await self._stream.finish()
+
+    async def close(self) -> None:
+        """The COPY is over, or given up."""
+        await self._stream.close()
+
+    def _matched(self, schema: pa.Schema) -> list[tuple[int, TextsOf]]:
+        """Where each column is in the file, by its name, and what makes texts of it."""
+        names, wanted = schema.names, [column.name for column in self._columns]
+        for name in names:
+            if name not in wanted:
+                hint = f"COPY {self._table} takes the columns {', '.join(wanted)}."
+                raise QueryError(f'the file has a column "{name}", which is not to be copied', "22P04", hint=hint)
+            if names.count(name) > 1:
+                raise QueryError(f'the file has several columns "{name}"', "22P04")
+        for name in wanted:
+            if name not in names:
+                hint = f"Name the columns that it has: COPY {self._table} ({', '.join(names)})."
+                raise QueryError(f'the file has no column "{name}"', "22P04", hint=hint)
+        places = []
+        for column in self._columns:
+            try:
+                texts = texts_of(schema.field(column.name).type, column.type_oid)
+            except QueryError as error:
+                error.context = f"COPY {self._table}, column {column.name}"
+                raise
+            places.append((names.index(column.name), texts))
+        return places

@@ -1,0 +1,102 @@
+"""COPY with files of the node that runs the statement."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from errno import ENOSPC
+from pathlib import Path
+from typing import IO, Any, Final, TypeVar
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import on_thread
+from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.session.results.outcome import CopyIn, CopyOut, Outcome
+
+T = TypeVar("T")
+
+PIECE: Final = 1 << 18
+"""The number of bytes that are read at once."""
+MODE: Final = 0o644
+_READERS, _WRITERS, _EXECUTERS = 4569, 4570, 4571
+"""Roles whose members may use files and programs of the server."""
+_STATES: Final = {FileNotFoundError: "58P01", PermissionError: "42501", IsADirectoryError: "42809"}
+
+
+def check(catalog: CatalogSnapshot, user: Role, *, program: bool, reads: bool) -> None:
+    """Refuse what the user may not do, and programs. Raises: 42501, 0A000."""
+    if program:
+        role, name, what = _EXECUTERS, "pg_execute_server_program", "to or from an external program"
+    elif reads:
+        role, name, what = _READERS, "pg_read_server_files", "from a file"
+    else:
+        role, name, what = _WRITERS, "pg_write_server_files", "to a file"
+    if not user.superuser and role not in memberships(catalog, user, inherited=True):
+        message = f"must be superuser or have privileges of the {name} role to COPY {what}"
+        hint = "Anyone can COPY to stdout or from stdin. psql's \\copy command also works for anyone."
+        raise QueryError(message, "42501", hint=hint)
+    if program:
+        raise unsupported("COPY with a program of the server", hint="Use STDIN or STDOUT, or psql's \\copy.")
+
+
+def opened_to_read(path: str) -> IO[bytes]:
+    """The file of a COPY FROM. Raises: 58P01, 42501, 42809."""
+    if Path(path).is_dir():
+        raise QueryError(f'"{path}" is a directory', "42809")
+    return _opened(path, "reading", "COPY FROM", "read", lambda: Path(path).open("rb"))
+
+
+def opened_to_write(path: str) -> IO[bytes]:
+    """The file of a COPY TO, which is replaced. Raises: 42602, 58P01, 42501, 42809."""
+    if not Path(path).is_absolute():
+        raise QueryError("relative path not allowed for COPY to file", "42602")
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+    return _opened(path, "writing", "COPY TO", "write", lambda: os.fdopen(os.open(path, flags, MODE), "wb"))
+
+
+def _opened(path: str, purpose: str, command: str, verb: str, opening: Callable[[], IO[bytes]]) -> IO[bytes]:
+    try:
+        return on_thread(opening)
+    except OSError as error:
+        message = f'could not open file "{path}" for {purpose}: {error.strerror}'
+        hint = (
+            f"{command} instructs the PostgreSQL server process to {verb} a file. "
+            "You may want a client-side facility such as psql's \\copy."
+        )
+        raise QueryError(message, _STATES.get(type(error), "58030"), hint=hint) from None
+
+
+async def load(copy: CopyIn, file: IO[bytes]) -> Outcome:
+    """Take the rows of a file."""
+    try:
+        with file:
+            while piece := _told("could not read from COPY file", file.read, PIECE):
+                await copy.feed(piece)
+        return Outcome(await copy.finish())
+    finally:
+        await copy.close()
+
+
+async def unload(copy: CopyOut, file: IO[bytes]) -> Outcome:
+    """Write the rows into a file."""
+    with file:
+        async for piece in copy.pieces():
+            _told("could not write to COPY file", _write, file, piece)
+        _told("could not write to COPY file", file.flush)
+    return Outcome(copy.tag())
+
+
+def _write(file: IO[bytes], piece: bytes | list[bytes]) -> None:
+    if isinstance(piece, list):
+        file.writelines(piece)
+    else:
+        file.write(piece)
+
+
+def _told(failure: str, function: Callable[..., T], *args: Any) -> T:
+    try:
+        return on_thread(function, *args)
+    except OSError as error:
+        raise QueryError(f"{failure}: {error.strerror}", "53100" if error.errno == ENOSPC else "58030") from None

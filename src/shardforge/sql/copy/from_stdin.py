@@ -1,0 +1,348 @@
+"""COPY FROM STDIN: what the client sends becomes rows, under the rules of an INSERT."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.yielding import each, yield_now
+from shardforge.sql.bulk.messages import Encoded
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.copy.binary import BinaryReader, checked
+from shardforge.sql.copy.fields import field_reader
+from shardforge.sql.copy.format import DEFAULT_FIELD, CopyFormat
+from shardforge.sql.copy.lines import LineReader, bad_format
+from shardforge.sql.copy.skipping import SkippedRows
+from shardforge.sql.execute import ExecContext, Executable
+from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.dml.insert import USE_DEFAULT
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.plan import nodes
+from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.registry import coercion, input_function, receive_function
+from shardforge.txn.bulk.loaded import Source
+
+BATCH_ROWS = 2000
+BATCH_BYTES = 4 * 1024 * 1024
+"""Rows are inserted once so many of them, or of the client's bytes, are held."""
+PIECE_BYTES = 64 * 1024
+"""The number of bytes that are read between two yields."""
+SHOWN_BYTES = 100
+"""Longer lines and values are cut in messages."""
+
+Item = Any
+"""A line, or the fields of a binary record."""
+Reader = Callable[[Any], Any]
+
+
+class Insertion(NamedTuple):
+    """An INSERT that takes the rows of a COPY."""
+
+    context: ExecContext
+    executable: Executable
+    table: Table
+    columns: Sequence[Column]
+    form: CopyFormat
+    alone: bool
+    """Whether no other statement came with the COPY."""
+
+
+class CopyIn:
+    """One COPY FROM STDIN: lines are read, made rows and inserted in batches."""
+
+    def __init__(self, into: Insertion, skipped: SkippedRows | None = None) -> None:
+        context, executable, table, columns, form, _ = into
+        self.columns = len(columns)
+        self.binary = form.binary
+        self._context = context
+        self._executable = executable
+        self._table = table.name
+        self._names = [column.name for column in columns]
+        self._readers = [_reader(column, form, context.eval.settings) for column in columns]
+        self._form = form
+        self._stream = _stream_reader(form, len(columns))
+        self._fields: Callable[[Item], Sequence[Any]] = (
+            _itself if form.binary else field_reader(form) if columns else _no_fields
+        )
+        self.skipped = skipped
+        root = executable.plan.root
+        assert isinstance(root, nodes.Insert), "a COPY inserts"
+        self._attnums = [column.id for column in columns]
+        self._defaulted = {attnum for attnum, _ in root.statement.defaults}
+        self._domains = {
+            attnum: compile_expression(value, {root.change.row[attnum]: 0})
+            for attnum, value in (root.change.domains if skipped else ())
+        }
+        """The rules of domains, where a row that breaks one is left out."""
+        self._gaps: list[int] = []
+        """The places in `_held` of the lines that were left out."""
+        self._header_due = form.header
+        self._rows: list[tuple[Any, ...]] = []
+        self._held: list[Item] = []
+        """The input that `_rows` were made of, for error messages."""
+        self._held_bytes = 0
+        self._line = 0
+        """Lines before those held."""
+        self._count = 0
+        self._begun = False
+        self._whole: Run | None = None
+        """The one run of all rows, if triggers fire for the whole statement."""
+
+    @property
+    def rows(self) -> int:
+        """How many have come so far."""
+        return self._count + len(self._rows)
+
+    @property
+    def lines(self) -> int:
+        """How many lines the rows had that are inserted, with the header."""
+        return self._line
+
+    async def feed(self, data: bytes) -> None:
+        """Take the next piece of the stream."""
+        for start in range(0, len(data), PIECE_BYTES):
+            if start:
+                await yield_now()
+            piece = data[start : start + PIECE_BYTES] if len(data) > PIECE_BYTES else data
+            self._held_bytes += len(piece)
+            await self._take(self._stream.feed(piece))
+
+    @property
+    def may_load(self) -> bool:
+        """Whether a worker may keep more rows for the commit."""
+        return self._context.transaction is not None and self._context.transaction.may_load
+
+    def go_on(self, lines: int, rows: int) -> None:
+        """Continue after `lines` lines and `rows` rows that a worker has stored."""
+        self._line, self._count = lines, rows
+        self._header_due = self._header_due and not lines
+
+    async def insert(self, encoded: Encoded, source: Source) -> None:
+        """Insert rows that somebody else has read; `source` has those that are kept."""
+        await self._begin()
+        self._count += await self._executable.insert_encoded(
+            self._context,
+            encoded.portions,
+            lambda offset, error: self._blame_line(encoded.data, offset, error),
+            self._whole,
+            source if encoded.kept else None,
+        )
+
+    def _blame_line(self, data: bytes, offset: int, error: DatabaseError) -> None:
+        reader = _stream_reader(self._form, self.columns)
+        self._held, self._stream = [*reader.feed(data), *reader.finish()], reader
+        self._blame(offset, error)
+
+    async def flush(self) -> bool:
+        """Insert what is held. False: the stream has ended, whatever still comes."""
+        if isinstance(self._stream, BinaryReader):
+            await self._take(self._stream.read())
+        await self._flush()
+        return not (isinstance(self._stream, LineReader) and self._stream.ended)
+
+    async def close(self) -> None:
+        """Nothing is kept beside the transaction."""
+
+    async def finish(self) -> str:
+        """Insert what is left."""
+        await self._take(self._stream.finish())
+        await self._flush()
+        if self._whole is not None:
+            await self._executable.finish_rows(self._whole)
+        if self.skipped is not None:
+            self.skipped.report()
+        return f"COPY {self._count}"
+
+    # ---------------------------------------------------------------- reading
+
+    async def _take(self, items: Sequence[Item]) -> None:
+        if self._header_due and items:
+            self._header_due = False
+            header, *items = items
+            self._check_header(header)
+            self._line += 1 + header.count(self._inner_end())
+        try:
+            if self._form.default is not None or self._domains or not self._read_columns(items):
+                self._read_rows(items)
+            if self._stream.failure is not None:
+                raise self._broken(self._stream.failure)
+        except DatabaseError:
+            await self._check_held()
+            raise
+        if len(self._held) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
+            await self._flush()
+
+    def _broken(self, failure: QueryError) -> QueryError:
+        """The error of the stream after the lines held."""
+        if not isinstance(self._stream, BinaryReader) or self._stream.started:
+            failure.context = self._place(len(self._held))
+        return failure
+
+    def _read_columns(self, items: Sequence[Item]) -> bool:
+        """Read fields column by column; false, and nothing is done, where a row needs a closer look."""
+        readers = self._readers
+        try:
+            records = list(map(self._fields, items))
+            if not readers or set(map(len, records)) != {len(readers)}:
+                return False
+            columns = [
+                [None if f is None else read(f) for f in column] if None in column else list(map(read, column))
+                for column, read in zip(zip(*records, strict=True), readers, strict=True)
+            ]
+        except QueryError:
+            return False
+        self._rows += zip(*columns, strict=True)
+        self._held += items
+        return True
+
+    def _read_rows(self, items: Sequence[Item]) -> None:
+        """Read fields one by one, for errors to tell which."""
+        line, inner = self._line_of(len(self._held) - 1), self._inner_end()
+        for item in each(items):
+            place = len(self._held)
+            line += 1 + (item.count(inner) if self._form.csv else 0)
+            self._held.append(item)
+            try:
+                fields = self._fields(item)
+                if len(fields) > len(self._names):
+                    raise bad_format("extra data after last expected column")
+                self._check_markers(fields)
+            except QueryError as error:
+                error.context = self._place(place, item)
+                raise
+            values = self._values(fields, line)
+            if values is None:
+                self._gaps.append(place)
+                continue
+            if len(values) < len(self._names):
+                missing = bad_format(f'missing data for column "{self._names[len(values)]}"')
+                missing.context = self._place(place, item)
+                raise missing
+            self._rows.append(tuple(values))
+
+    def _check_markers(self, fields: Sequence[Any]) -> None:
+        for name, attnum, field in zip(self._names, self._attnums, fields, strict=False):
+            if field is DEFAULT_FIELD and attnum not in self._defaulted:
+                detail = f'Column "{name}" has no default value.'
+                raise QueryError("unexpected default marker in COPY data", "22P04", detail=detail)
+
+    def _values(self, fields: Sequence[Any], line: int) -> list[Any] | None:
+        """The values of a line's fields; None when the line is left out."""
+        values = []
+        for name, attnum, field, read in zip(self._names, self._attnums, fields, self._readers, strict=False):
+            if field is DEFAULT_FIELD:
+                values.append(USE_DEFAULT)
+                continue
+            try:
+                values.append(None if field is None else read(field))
+                if attnum in self._domains:
+                    self._domains[attnum]((values[-1],), Run(self._context, ()))
+            except QueryError as error:
+                error.context = _with_text(f"COPY {self._table}, line {line}, column {name}", field)
+                if self.skipped is None or not self.skipped.skips(error, line, name, field and _cut(field)):
+                    raise
+                return None
+        return values
+
+    def _check_header(self, line: str) -> None:
+        if not self._form.header_match:
+            return
+        expected = self._names
+        try:
+            found = self._fields(line)
+            if len(found) != len(expected):
+                raise bad_format(
+                    f"wrong number of fields in header line: got {len(found)}, expected {len(expected)}",
+                )
+            for number, (name, wanted) in enumerate(zip(found, expected, strict=True), 1):
+                if name is None:
+                    raise bad_format(
+                        f'column name mismatch in header line field {number}: got null value ("{self._form.null}"), '
+                        f'expected "{wanted}"'
+                    )
+                if name != wanted:
+                    raise bad_format(
+                        f'column name mismatch in header line field {number}: got "{name}", expected "{wanted}"'
+                    )
+        except QueryError as error:
+            error.context = self._place(0, line)
+            raise
+
+    # ---------------------------------------------------------------- writing
+
+    async def _begin(self) -> None:
+        if not self._begun:
+            self._begun = True
+            self._whole = await self._executable.begin_rows(self._context)
+
+    async def _flush(self) -> None:
+        rows = self._rows
+        await self._begin()
+        if rows:
+            self._count += await self._executable.insert_rows(self._context, rows, self._blame, self._whole)
+        self._line = self._line_of(len(self._held) - 1) if self._held else self._line
+        self._rows, self._held, self._gaps, self._held_bytes = [], [], [], 0
+
+    async def _check_held(self) -> None:
+        """A line that cannot be read ends the COPY, but an earlier one that breaks a rule is told first."""
+        await self._executable.check_rows(self._context, self._rows, self._blame)
+
+    def _blame(self, offset: int, error: DatabaseError) -> None:
+        """Say which line an error is about."""
+        for gap in self._gaps:
+            offset += gap <= offset
+        late = error.sqlstate == "23505"  # PostgreSQL has forgotten the line by then, not its number
+        error.context = self._place(offset, None if late else self._held[offset])
+
+    # ---------------------------------------------------------------- places
+
+    def _line_of(self, offset: int) -> int:
+        """The number of a line that is held. Line ends inside quotes count."""
+        number = self._line + offset + 1
+        if self._form.csv:
+            inner = self._inner_end()
+            number += sum(line.count(inner) for line in self._held[: offset + 1])
+        return number
+
+    def _inner_end(self) -> str:
+        """The line end inside quotes."""
+        return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
+
+    def _place(self, offset: int, shown: Item = None) -> str:
+        """`COPY t, line 2: "x"`, as much of it as is known."""
+        before = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
+        return _with_text(f"COPY {self._table}, line {before}", shown)
+
+
+def _with_text(place: str, shown: Item) -> str:
+    return f'{place}: "{_cut(shown)}"' if isinstance(shown, str) else place
+
+
+def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:
+    """The reader that cuts a stream into lines, or into records of so many fields."""
+    return BinaryReader(width, started=form.tuples_only) if form.binary else LineReader(form)
+
+
+def _itself(item: Item) -> Sequence[Any]:
+    return item  # type: ignore[no-any-return]
+
+
+def _no_fields(line: Item) -> Sequence[Any]:
+    """A row without columns is an empty line. Anything else is a field too many."""
+    return [line] if line else []
+
+
+def _cut(text: str) -> str:
+    raw = text.encode()
+    return text if len(raw) <= SHOWN_BYTES else raw[:SHOWN_BYTES].decode(errors="ignore") + "..."
+
+
+def _reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
+    """A field to a value of the column, cut, padded or rounded as an assignment does."""
+    if form.binary:
+        read: Reader = checked(receive_function(column.type_oid, settings))
+    else:
+        read = input_function(column.type_oid, settings, column.typmod)
+    fit = coercion(column.type_oid, column.typmod, explicit=False)
+    return read if fit is None else lambda field: fit(read(field))

@@ -1,0 +1,199 @@
+"""The stream of a COPY FROM in text or CSV, cut into lines. PURE.
+
+Source: PostgreSQL 15, CopyReadLine and CopyReadLineText in src/backend/commands/copyfromparse.c: the first line's end
+(newline, carriage return or both) is every line's, and another one is an error.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.copy.format import CopyFormat
+from shardforge.sql.copy.long import stretch_end
+from shardforge.sql.types.encodings import Decoder
+
+_TEXT_LINE = re.compile(r"[^\\\r\n]*+(?:\\[^.][^\\\r\n]*+)*+", re.DOTALL)
+_TEXT_TO_END = re.compile(r"(?:[^\\\r\n]++|\\.)*+", re.DOTALL)
+
+
+class _CsvLine:
+    """The parts of a line of CSV: its end is the first line end outside quotes."""
+
+    def __init__(self, form: CopyFormat) -> None:
+        quote, escape = re.escape(form.quote), re.escape(form.escape)
+        inside = (
+            f"[^{quote}]*+"
+            if quote == escape
+            else f"[^{quote}{escape}]*+(?:{escape}[{quote}{escape}]?[^{quote}{escape}]*+)*+"
+        )
+        # Not `(...)*+`: after a quote that is not closed, Python 3.11.4 goes on from the text's end.
+        self._whole = re.compile(f"[^{quote}\r\n]*+(?>(?:{quote}{inside}{quote}[^{quote}\r\n]*+)*)")
+        self._outside = re.compile(f"[^{quote}\r\n]*+")
+        self._inside = re.compile(inside)
+        self._quote, self._escape = form.quote, form.escape
+
+    def end(self, text: str, start: int) -> int:
+        """Where the line from `start` on ends, or what is complete of it."""
+        if len(text) - start <= sliced.PIECE:
+            found = self._whole.match(text, start)
+            assert found is not None, "a line may be empty"
+            return found.end()
+        while True:
+            opening = stretch_end(self._outside, text, start, self._quote)
+            if text[opening : opening + 1] != self._quote:
+                return opening
+            closing = stretch_end(self._inside, text, opening + 1, self._escape)
+            if closing == len(text):
+                return opening
+            start = closing + 1
+
+
+def _text_end(text: str, start: int) -> int:
+    """As `_CsvLine.end`, for the text format."""
+    return stretch_end(_TEXT_LINE, text, start, "\\")
+
+
+def bad_format(message: str, *, hint: str = "") -> QueryError:
+    """22P04: the stream is not what COPY's formats allow."""
+    return QueryError(message, "22P04", hint=hint)
+
+
+class LineReader:
+    """Cuts a COPY FROM stream into lines. Feed it bytes; each call returns the lines completed.
+
+    What is wrong with the line after those is kept as `failure`: it counts once they are taken.
+    """
+
+    def __init__(self, form: CopyFormat) -> None:
+        self._csv = form.csv
+        self._line_end: Callable[[str, int], int] = _CsvLine(form).end if form.csv else _text_end
+        self._quote = form.quote if form.csv else ""
+        self._decoder = Decoder(form.encoding)
+        self._pieces: list[str] = []
+        self._size = 0
+        self._due = 0
+        """Look for lines once so much has come: a long line is not searched again at every piece."""
+        self.eol = form.line_end
+        """How lines end; empty while none has ended."""
+        self.ended = False
+        """The end-of-data marker has been read; what follows is ignored."""
+        self.failure: QueryError | None = None
+
+    def feed(self, data: bytes) -> list[str]:
+        """The lines that `data` completes."""
+        return self._take(self._decoder.feed(data), final=False)
+
+    def finish(self) -> list[str]:
+        """The last line, if the stream does not end with a line end."""
+        return self._take(self._decoder.feed(b"", final=True), final=True)
+
+    def _take(self, text: str, *, final: bool) -> list[str]:
+        if self.ended or self.failure is not None:
+            return []
+        self._pieces.append(text)
+        self._size += len(text)
+        broken = self._decoder.failure
+        if self._size < self._due and not final and broken is None:
+            return []
+        held = "".join(self._pieces)
+        lines, rest = self._cut(held, final=final and broken is None)
+        self._pieces, self._size, self._due = [rest], len(rest), 2 * len(rest)
+        if broken is not None:
+            self._fail(broken)
+        return lines
+
+    def _fail(self, error: QueryError) -> None:
+        """Keep the first error, unless the data has ended before it."""
+        if self.failure is None and not self.ended:
+            self.failure = error
+
+    def _cut(self, text: str, *, final: bool) -> tuple[list[str], str]:
+        """The complete lines, and what is left."""
+        self.eol = self.eol or self._first_end(text, final=final)
+        if len(text) > sliced.PIECE and not (self.eol and self.eol in text[: sliced.PIECE]):
+            lines, rest = self._cut_with_care(text, final=final)
+        elif self.eol and self._is_plain(text):
+            yield_point()
+            lines = text.split(self.eol)
+            rest = lines.pop()
+        elif not self.eol and "\n" not in text and "\r" not in text and "\\." not in text:
+            lines, rest = [], text
+        else:
+            lines, rest = self._cut_with_care(text, final=final)
+        if final and rest:
+            lines.append(rest)
+            rest = ""
+        return lines, rest
+
+    def _is_plain(self, text: str) -> bool:
+        """Whether each of the line's ends in the text ends a line, and nothing else does."""
+        if "\\." in text or (self._csv and self._quote in text):
+            return False
+        if not self._csv and ("\\\n" in text or "\\\r" in text):
+            return False
+        if self.eol == "\n":
+            return "\r" not in text
+        if self.eol == "\r":
+            return "\n" not in text
+        return text.count("\r") == text.count("\n") == text.count("\r\n")
+
+    def _first_end(self, text: str, *, final: bool) -> str:
+        """How the first line ends; empty while that cannot be told."""
+        ends = [at for at in (text.find("\n"), text.find("\r")) if at >= 0]
+        if not ends:
+            return ""
+        if self._csv:
+            at = self._line_end(text, 0)
+        else:
+            at = min(ends)
+            if text[at - 1 : at] == "\\":  # it may belong to the data
+                at = stretch_end(_TEXT_TO_END, text, 0, "\\")
+        end_of_line = text[at : at + 2]
+        if end_of_line[:1] not in ("\r", "\n") or (end_of_line == "\r" and not final):
+            return ""
+        return end_of_line if end_of_line == "\r\n" else end_of_line[0]
+
+    def _cut_with_care(self, text: str, *, final: bool) -> tuple[list[str], str]:
+        lines: list[str] = []
+        start, eol = 0, self.eol
+        while True:
+            end = self._line_end(text, start)
+            if self._csv and end == start + 2 and text.startswith("\\.", start) and text[end : end + 1] in ("\r", "\n"):
+                self.ended = True
+                return lines, ""
+            if eol and text.startswith(eol, end):
+                lines.append(text[start:end])
+                start = end + len(eol)
+                continue
+            if text.startswith("\\.", end):
+                return self._end_of_data(lines, text, start, end, final=final)
+            if text[end : end + 1] in ("\r", "\n") and (final or "\n" in (eol, text[end]) or len(text) > end + 1):
+                self._fail(self._wrong_end(text[end]))
+                return lines, ""
+            return lines, text[start:]
+
+    def _end_of_data(self, lines: list[str], text: str, start: int, end: int, *, final: bool) -> tuple[list[str], str]:
+        """The marker of the text format: a line end follows it. A line may precede it."""
+        after, eol = text[end + 2 : end + 4], self.eol or "\n"
+        if eol.startswith(after) and after != eol and not final:
+            return lines, text[start:]
+        last = not after and start == end  # as any other line, the marker may lack its end if nothing follows
+        if not after.startswith(eol) and not last:
+            other = after[:1] in ("\r", "\n") and not (eol == "\r\n" and after[0] == "\r")
+            fault = "does not match previous newline style" if other else "corrupt"
+            self._fail(bad_format(f"end-of-copy marker {fault}"))
+            return lines, ""
+        self.ended = True
+        if end > start:
+            lines.append(text[start:end])
+        return lines, ""
+
+    def _wrong_end(self, character: str) -> QueryError:
+        name, letter = ("carriage return", "r") if character == "\r" else ("newline", "n")
+        if self._csv:
+            return bad_format(f"unquoted {name} found in data", hint=f"Use quoted CSV field to represent {name}.")
+        return bad_format(f"literal {name} found in data", hint=f'Use "\\{letter}" to represent {name}.')

@@ -1,0 +1,45 @@
+"""ON_ERROR ignore: a COPY leaves out the rows with a field that is no value of its column's type.
+
+Source: PostgreSQL 18, src/backend/commands/copyfrom.c, copyfromparse.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.sql.copy.format import OnError
+
+_OF_VALUES: Final = ("22", "23", "3F", "42")
+"""The classes of SQLSTATEs by which types and domains refuse a text. Any other error ends the COPY."""
+
+
+class SkippedRows:
+    """Counts the rows that one COPY leaves out, and tells the client of them."""
+
+    def __init__(self, wanted: OnError, notice: Callable[[str], None]) -> None:
+        self.count = 0
+        self._wanted = wanted
+        self._notice = notice
+
+    def skips(self, error: QueryError, line: int, column: str, field: str | None) -> bool:
+        """Whether the row is left out for this error of a field. Raises: 22P02 beyond REJECT_LIMIT."""
+        if not error.sqlstate.startswith(_OF_VALUES):
+            return False
+        self.count += 1
+        if self._wanted.verbosity == "verbose":
+            shown = "null input" if field is None else f'"{field}"'
+            self._notice(f'skipping row due to data type incompatibility at line {line} for column "{column}": {shown}')
+        if 0 < self._wanted.limit < self.count:
+            message = f"skipped more than REJECT_LIMIT ({self._wanted.limit}) rows due to data type incompatibility"
+            failure = QueryError(message, "22P02")
+            failure.context = error.context
+            raise failure
+        return True
+
+    def report(self) -> None:
+        """Say at the end how many rows were left out."""
+        if self.count and self._wanted.verbosity != "silent":
+            rows = "1 row was" if self.count == 1 else f"{self.count} rows were"
+            self._notice(f"{rows} skipped due to data type incompatibility")

@@ -1,0 +1,386 @@
+"""COPY in both directions, and CREATE TABLE AS: rows moved in bulk."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each, parts, preemptible, yield_point
+from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.catalog.descriptors import Column, Table, View
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.policies import limited_by
+from shardforge.sql.catalog.progress import CopyProgress
+from shardforge.sql.catalog.snapshot import Relation
+from shardforge.sql.copy import bulk, changefeed
+from shardforge.sql.copy import files as copy_files
+from shardforge.sql.copy.binary import HEADER, TRAILER, tuple_writer
+from shardforge.sql.copy.format import (
+    OF_COLUMNS,
+    CopyFormat,
+    LargeFieldError,
+    LineWriter,
+    header_writer,
+    large_line,
+    line_writer,
+    plain_lines,
+)
+from shardforge.sql.copy.from_stdin import CopyIn, Insertion
+from shardforge.sql.copy.options import column_list, copy_format, with_columns
+from shardforge.sql.copy.skipping import SkippedRows
+from shardforge.sql.ddl import create_table_for_query
+from shardforge.sql.ddl.views.materialized import computed
+from shardforge.sql.session.commands import materialized, prepared_sql
+from shardforge.sql.session.ddl.context import SessionDdl
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.statements import carried_query
+from shardforge.sql.session.results.outcome import CopyIn as CopyInStream
+from shardforge.sql.session.results.outcome import Outcome, Row
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction import read_only
+from shardforge.sql.session.transaction.readiness import made_ready
+from shardforge.sql.session.transaction.table_locks import prepare_locked
+from shardforge.sql.types.encodings import encode
+from shardforge.sql.types.registry import (
+    output_function,
+    send_function,
+)
+from shardforge.storage.rows.packing import unpacked
+
+Node = dict[str, Any]
+
+
+async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """COPY table|query TO and COPY table FROM: the client, or a file of this node."""
+    path, reads = node.get("filename"), bool(node.get("is_from"))
+    if path is None:
+        return await (_copy_from(session, node, prepared) if reads else _copy_to(session, node, prepared, params))
+    user = session.settings.acting_role(session.catalog)
+    copy_files.check(session.catalog, user, program=bool(node.get("is_program")), reads=reads)
+    if reads:
+        file = copy_files.opened_to_read(path)
+        try:
+            copy = (await _copy_from(session, node, prepared)).copy_in
+        except BaseException:
+            file.close()
+            raise
+        assert copy is not None, "rows come in"
+        return await copy_files.load(copy, file)
+    unloaded = (await _copy_to(session, node, prepared, params)).copy_out
+    assert unloaded is not None, "rows go out"
+    return await copy_files.unload(unloaded, copy_files.opened_to_write(path))
+
+
+async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    node, feed = changefeed.take_options(node)
+    if feed is not None:
+        form = copy_format(node, session.settings.show("client_encoding"))
+        if form.columns:
+            raise unsupported(f"a change feed in the format {form.columns}")
+        outcome = await changefeed.open_feed(session, node, feed)
+        return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
+    form, query, relation, known = _what_to_copy(session, node)
+    part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
+    lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
+    inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
+    prepared.take_miss(inner)
+    if inner.columns is None:
+        into = query.get("SelectStmt", {}).get("intoClause")
+        if into is not None:
+            raise QueryError("COPY (SELECT INTO) is not supported", "0A000")
+        raise QueryError("COPY query must have a RETURNING clause", "0A000")
+    names = [column.name for column in inner.columns]
+    form = with_columns(form, node, names, relation, known or names)
+    outcome = await session.runner.run(inner, params)
+    if form.columns:
+        from shardforge.sql.copy.columns import ColumnsOut  # loads pyarrow
+
+        return Outcome(
+            copy_out=ColumnsOut(
+                inner, outcome, form.columns, session.settings, session.context(), session.instance.columnar
+            )
+        )
+    return _copy_out(session.settings, outcome, inner.columns, form)
+
+
+def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> Outcome:
+    return Outcome(copy_out=(BinaryOut if form.binary else _TextOut)(settings, outcome, columns, form))
+
+
+def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
+    """The format of a COPY TO, its query, and the relation that it is about with its columns, or "" and nothing."""
+    query = node.get("query")
+    if query is not None:
+        return copy_format(node, session.settings.show("client_encoding")), query, "", ()
+    relation = node["relation"]
+    found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)
+    names = column_list(node.get("attlist", []))
+    known: Collection[str] = ()
+    _refuse_others(found, "from", "Try the COPY (SELECT ...) TO variant.")
+    if isinstance(found, Table) and found.partitioning is not None:
+        hint = "Try the COPY (SELECT ...) TO variant."
+        raise QueryError(f'cannot copy from partitioned table "{found.name}"', "42809", hint=hint)
+    form = copy_format(node, session.settings.show("client_encoding"))
+    if isinstance(found, Table):
+        names, known = _columns_to_copy(found, names)
+    fields: list[Node] = [{"String": {"sval": name}} for name in names] or [{"A_Star": {}}]
+    targets = [{"ResTarget": {"val": {"ColumnRef": {"fields": [field]}}}} for field in fields]
+    if isinstance(found, Table) and found.inheritance is not None:
+        relation = {**relation, "inh": False}
+    select = {"targetList": targets, "fromClause": [{"RangeVar": relation}], "op": "SETOP_NONE"}
+    return form, {"SelectStmt": select}, relation["relname"], known
+
+
+def _refuse_others(found: Relation | None, direction: str, hint: str) -> None:
+    if isinstance(found, View):
+        message = f'cannot copy {direction} view "{found.name}"'
+        raise QueryError(message, "42809", hint=hint)
+    if isinstance(found, SequenceDescriptor):
+        raise QueryError(f'cannot copy {direction} sequence "{found.name}"', "42809")
+
+
+def _columns_to_copy(table: Table, given: list[str]) -> tuple[list[str], dict[str, Column]]:
+    """The columns named, or all that are not generated; and all that there are."""
+    known = {c.name: c for c in table.columns if not (c.dropped or c.hidden)}
+    for number, name in enumerate(given):
+        if name not in known:
+            raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
+        if known[name].generated:
+            detail = "Generated columns cannot be used in COPY."
+            raise QueryError(f'column "{name}" is a generated column', "42P10", detail=detail)
+        if name in given[:number]:
+            raise QueryError(f'column "{name}" specified more than once', "42701")
+    return given or [name for name, c in known.items() if not c.generated], known
+
+
+class _Out:
+    """COPY TO STDOUT: the rows, and how many they were."""
+
+    def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
+        self.columns = len(columns)
+        self.result_columns = columns
+        self._settings = settings
+        self._outcome = outcome
+        self._names = [column.name for column in columns]
+        self._types = [column.type for column in columns]
+        self._form = form
+        self._count = 0
+
+    async def batches(self) -> AsyncIterator[list[Row]]:
+        """The rows, which may be packed."""
+        if self._outcome.packed_batches is None:
+            rows = self._outcome.packed_rows or []
+            self._count += len(rows)
+            yield rows
+            return
+        async for rows in self._outcome.packed_batches:
+            self._count += len(rows)
+            yield rows
+
+    def tag(self) -> str:
+        """COPY and the number of rows."""
+        return f"COPY {self._count}"
+
+
+class _TextOut(_Out):
+    """COPY TO STDOUT in text and CSV."""
+
+    binary = False
+
+    async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
+        """Lines, joined into pieces of a convenient size."""
+        write = line_writer(self._form)
+        outputs = [output_function(type_oid, self._settings) for type_oid in self._types]
+        encoding = self._form.encoding
+        if self._form.header:
+            yield encode(header_writer(self._form)(self._names), encoding)
+        async for rows in self.batches():
+            texts = [(_texts(part, outputs), len(part)) for part in parts(unpacked(rows)) if part]
+            try:
+                lines = "".join([_lines(columns, count, write, self._form) for columns, count in texts])
+            except LargeFieldError:
+                for columns, _ in texts:
+                    for fields in zip(*columns, strict=True):
+                        yield large_line(fields, self._form)
+            else:
+                yield encode(lines, encoding)
+
+
+def _texts(rows: Sequence[Row], outputs: Sequence[Callable[[Any], str]]) -> list[list[str | None]]:
+    """The fields of some rows, column by column."""
+    columns = zip(each(outputs), zip(*rows, strict=True), strict=True)
+    return [[None if value is None else out(value) for value in values] for out, values in columns]
+
+
+def _lines(columns: list[list[str | None]], count: int, write: LineWriter, form: CopyFormat) -> str:
+    yield_point()
+    return plain_lines(columns, form) or "".join(map(write, zip(*columns, strict=True) if columns else [()] * count))
+
+
+class BinaryOut(_Out):
+    """COPY TO in binary. A server may take `batches` instead of `pieces`: a tuple has the form of a DataRow."""
+
+    binary = True
+
+    async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
+        """The header, a piece for each tuple, and the trailer."""
+        write = tuple_writer([send_function(type_oid, self._settings) for type_oid in self._types])
+        yield HEADER
+        async for rows in self.batches():
+            for row in unpacked(rows):
+                pieces = write(row)
+                yield b"".join(pieces) if sum(map(len, pieces)) <= sliced.PIECE else pieces
+        yield TRAILER
+
+
+async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> Outcome:
+    if session.read_only:
+        name = node["relation"]
+        table = session.catalog.relation(name.get("schemaname"), name["relname"], session.search_path)
+        if not read_only.admits(session, table):
+            raise read_only.refusal("COPY FROM", "" if session.stale is None else session.stale.hint)
+    copy = await _copy_in(session, node, prepared)
+    return Outcome(copy_in=_Watched(copy[0], session, copy[1].id))
+
+
+async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tuple[CopyInStream, Table]:
+    """The receiver of the rows, and the table."""
+    into = await _insertion(session, node, prepared)
+    if not into.form.columns:
+        return _rows_in(session, node, prepared, into), into.table
+    from shardforge.sql.copy.columns import ColumnsIn  # loads pyarrow
+
+    stream = _rows_in(session, node, prepared, into._replace(form=OF_COLUMNS))
+    return ColumnsIn(stream, into.context, into.table, into.columns, into.form.columns), into.table
+
+
+def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
+    if "whereClause" in node or not bulk.fits(into):
+        wanted = into.form.on_error
+        return CopyIn(into, None if wanted is None else SkippedRows(wanted, partial(session.notice, "NOTICE", "00000")))
+
+    async def again() -> Insertion:
+        return (await _insertion(session, node, prepared))._replace(form=into.form)
+
+    return bulk.BulkCopyIn(session, into, again)
+
+
+class _Watched:
+    """A COPY FROM that pg_stat_progress_copy shows."""
+
+    def __init__(self, copy: CopyInStream, session: SessionState, table: int) -> None:
+        self.columns = copy.columns
+        self.binary = copy.binary
+        self._copy = copy
+        self._shown, self._session_id = session.instance.catalog.progress, session.process_id
+        self._progress = self._shown[self._session_id] = CopyProgress(session.database, table)
+
+    @property
+    def rows(self) -> int:
+        """How many have come so far."""
+        return self._copy.rows
+
+    async def feed(self, data: bytes) -> None:
+        """Take the next piece of the stream."""
+        self._progress.sent_bytes += len(data)
+        await preemptible(self._copy.feed(data))
+        self._progress.rows = self._copy.rows
+        if isinstance(self._copy, CopyIn) and self._copy.skipped is not None:
+            self._progress.skipped = self._copy.skipped.count
+
+    async def finish(self) -> str:
+        """Store what is left."""
+        return await preemptible(self._copy.finish())
+
+    async def close(self) -> None:
+        """The COPY is over, or given up."""
+        self._shown.pop(self._session_id, None)
+        await self._copy.close()
+
+
+async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> Insertion:
+    relation = node["relation"]
+    found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)
+    if isinstance(found, View) and found.fires_instead("i"):
+        table = found.as_table()
+    else:
+        _refuse_others(found, "to", "To enable copying to a view, provide an INSTEAD OF INSERT trigger.")
+        table = session.catalog.table(relation.get("schemaname"), relation["relname"], session.search_path)
+    if limited_by(session.catalog, table, session.settings.acting_role(session.catalog)) is not None:
+        message, hint = "COPY FROM not supported with row-level security", "Use INSERT statements instead."
+        raise QueryError(message, "0A000", hint=hint)
+    form = copy_format(node, session.settings.show("client_encoding"))
+    names, by_name = _columns_to_copy(table, column_list(node.get("attlist", [])))
+    form = with_columns(form, node, names, table.name, by_name)
+    parameters = [{"ParamRef": {"number": number + 1}} for number in range(len(names))]
+    insert: Node = {
+        "relation": {**relation, "unruled": True},
+        "override": "OVERRIDING_SYSTEM_VALUE",
+        "cols": [{"ResTarget": {"name": name}} for name in names],
+        "selectStmt": {"SelectStmt": {"valuesLists": [{"List": {"items": parameters}}], "op": "SETOP_NONE"}},
+    }
+    if "whereClause" in node:
+        insert["copyCondition"] = node["whereClause"]
+    if form.default is not None:
+        insert["copyDefaults"] = True
+    types = [by_name[name].type_oid for name in names]
+    statement = replace(prepared.statement, node={"InsertStmt": insert})
+    inner = session.runner.prepare_part(statement, types, part=str(names), lifts=False)
+    prepared.take_miss(inner)
+    session.check_privileges(inner)
+    context = session.statement_context()
+    context.transaction = session.transaction()
+    context.transaction.begin_statement()
+    inner = await made_ready(session, inner, context.transaction)
+    assert inner.executable is not None, "an INSERT is planned"
+    columns = [by_name[name] for name in names]
+    return Insertion(context, inner.executable, table, columns, form, prepared.text == session.query)
+
+
+async def create_table_as(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """CREATE TABLE AS and SELECT INTO."""
+    if session.read_only:
+        raise read_only.refusal(read_only.command_name(prepared.node))
+    if node.get("objtype") == "OBJECT_MATVIEW":
+        return await materialized.create(session, node, prepared)
+    into = node.get("intoClause") or node["into"]
+    query, types = carried_query(prepared.node), prepared.parameter_types
+    assert query is not None, "both have one"
+    statement, variables = prepared.statement, prepared.variables
+    if "ExecuteStmt" in query:
+        executed, params = prepared_sql.executed(session, query["ExecuteStmt"], prepared.text)
+        statement, types, variables = executed.parsed(), executed.parameter_types, executed.variables
+        query = statement.node
+        if not query.keys() & {"SelectStmt"}:
+            raise QueryError("prepared statement is not a SELECT", "42809")
+    context = session.context()
+    context.transaction = session.transaction()
+    inner = await prepare_locked(session, replace(statement, node=query), types, variables, part=None)
+    prepared.take_miss(inner)
+    if inner.columns is None:
+        raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
+    exists_ok = node.get("if_not_exists", False)
+    with context.transaction.as_of_now():
+        made = await create_table_for_query(into, inner.columns, SessionDdl(session), exists_ok)
+    if made is None or into.get("skipData"):
+        return Outcome("CREATE TABLE AS")
+    insert = {"relation": computed(session.catalog, made), **_source_of_insert(query)}
+    filling = replace(statement, node={"InsertStmt": insert})
+    filled = await session.runner.run(session.runner.prepare_parsed(filling, types, variables=variables), params)
+    count = int(filled.tag.rsplit(" ", 1)[1])
+    return Outcome(f"SELECT {count}")
+
+
+def _source_of_insert(query: Node) -> Node:
+    """The query as parts of an INSERT. A WITH that has changes becomes the INSERT's, as only the top level has such."""
+    select = query.get("SelectStmt", {})
+    clause = select.get("withClause")
+    if clause is None or all("SelectStmt" in cte["CommonTableExpr"]["ctequery"] for cte in clause["ctes"]):
+        return {"selectStmt": query}
+    rest = {key: value for key, value in select.items() if key != "withClause"}
+    return {"withClause": clause, "selectStmt": {"SelectStmt": rest}}

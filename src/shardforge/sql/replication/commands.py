@@ -1,0 +1,178 @@
+"""The commands of a replication connection. Everything else that it sends is SQL.
+
+Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y. The two commands on subscriptions are ours.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import QueryError, TransactionError, unsupported
+from shardforge.ids import Timestamp
+from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.catalog.passwords import login_key
+from shardforge.sql.replication import pauses
+from shardforge.sql.replication.decoder import Decoder
+from shardforge.sql.replication.options import TEXT_MAX, is_on, options_of
+from shardforge.sql.replication.pgoutput import lsn_of, lsn_text
+from shardforge.sql.replication.sender import Sender
+from shardforge.sql.session.commands.dispatch import check_failed_block, text_columns
+from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.transaction import shared_snapshots
+from shardforge.sql.types import oids
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+_COMMAND: Final = re.compile(
+    r"\s*(IDENTIFY_SYSTEM|(?:CREATE|DROP|READ|ALTER)_REPLICATION_SLOT|START_REPLICATION|BASE_BACKUP|TIMELINE_HISTORY"
+    r"|(?:PAUSE|RESUME)_SUBSCRIPTION)\b"
+)
+_TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
+_POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
+_OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
+_IDENTITY: Final = tuple(
+    OutputColumn(ColumnId(-1 - place), name, oids.INT4 if name == "timeline" else oids.TEXT)
+    for place, name in enumerate(("systemid", "timeline", "xlogpos", "dbname"))
+)
+_CREATED: Final = text_columns("slot_name", "consistent_point", "snapshot_name", "output_plugin")
+
+
+def is_command(text: str) -> bool:
+    """Whether a simple query is a replication command."""
+    return _COMMAND.match(text) is not None
+
+
+class _Words:
+    """The tokens of a command that are still to be read."""
+
+    def __init__(self, text: str) -> None:
+        if len(text) > TEXT_MAX:
+            raise QueryError("the replication command is too long", "54000")
+        self._left = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
+
+    def take(self, word: str) -> bool:
+        """Pass over a key word, if it comes next."""
+        found = self._left[-1:] == [word]
+        del self._left[len(self._left) - found :]
+        return found
+
+    def value(self) -> str:
+        """The next name or constant. Raises: 42601."""
+        token = self._left.pop() if self._left else ""
+        if len(token) > 1 and token[0] in "'\"":
+            return str(token[1:-1].replace(token[0] * 2, token[0]))
+        if not token[:1].isalnum() and not token.startswith("_"):
+            raise _syntax_error()
+        return str(token.lower())
+
+    def options(self) -> dict[str, str]:
+        """The options in parentheses, if there are any; nothing may follow. Raises: 42601."""
+        found: dict[str, str] = {}
+        more = self.take("(")
+        while more:
+            name = self.value()
+            if name in found:
+                raise QueryError("conflicting or redundant options", "42601")
+            found[name] = "on" if self._left[-1:] in ([","], [")"]) else self.value()
+            more = self.take(",")
+            if not more and not self.take(")"):
+                raise _syntax_error()
+        if self._left:
+            raise _syntax_error()
+        return found
+
+
+def _syntax_error() -> QueryError:
+    return QueryError("syntax error in replication command", "42601")
+
+
+async def run(session: Session, text: str) -> Outcome | Sender:
+    """Carry out a command; START_REPLICATION gives the stream."""
+    check_failed_block(session, None)
+    if not session.in_block:
+        shared_snapshots.end_exports(session)
+    words = _Words(text)
+    if words.take("IDENTIFY_SYSTEM"):
+        words.options()
+        key = await login_key(session.coordinator, writes=session.stale is None)
+        system = int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1
+        stale = session.coordinator.stale
+        now = await session.coordinator.oracle.next() if stale is None else stale.closed
+        row = str(system), 1, lsn_text(now), session.database
+        return Outcome("IDENTIFY_SYSTEM", _IDENTITY, [row])
+    if words.take("CREATE_REPLICATION_SLOT"):
+        return await _create(session, words)
+    if words.take("DROP_REPLICATION_SLOT"):
+        name, wait = words.value(), words.take("WAIT")
+        words.options()
+        await session.slots.drop(name, wait=wait)
+        return Outcome("DROP_REPLICATION_SLOT")
+    if words.take("START_REPLICATION"):
+        return await _start(session, words)
+    if words.take("PAUSE_SUBSCRIPTION"):
+        name, position = words.value(), words.value()
+        if words.options() or not _POSITION.fullmatch(position):
+            raise _syntax_error()
+        place = await pauses.pause(session, name, lsn_of(position))
+        return Outcome("PAUSE_SUBSCRIPTION", text_columns("place"), [(place,)])
+    if words.take("RESUME_SUBSCRIPTION"):
+        name = words.value()
+        if words.options():
+            raise _syntax_error()
+        await pauses.resume(session, name)
+        return Outcome("RESUME_SUBSCRIPTION")
+    raise unsupported(words.value().upper())
+
+
+def physical() -> QueryError:
+    """The error for whoever wants PostgreSQL's own log."""
+    return unsupported("physical replication", hint="Logical replication connects with replication=database.")
+
+
+async def _create(session: Session, words: _Words) -> Outcome:
+    name, temporary = words.value(), words.take("TEMPORARY")
+    if not words.take("LOGICAL"):
+        raise physical() if words.take("PHYSICAL") else _syntax_error()
+    plugin, snapshot = words.value(), "export"
+    while word := next(filter(words.take, (*_OLD_OPTIONS, "TWO_PHASE")), None):  # no transaction is ever prepared
+        snapshot = _OLD_OPTIONS.get(word, snapshot)
+    options = words.options()
+    snapshot = options.pop("snapshot", snapshot)
+    if is_on(options, "failover"):
+        raise unsupported("a slot with FAILOVER", hint="Every slot outlives the loss of a node.")
+    if options.keys() - {"two_phase", "failover"} or snapshot not in _OLD_OPTIONS.values():
+        raise QueryError("unrecognized option or value of CREATE_REPLICATION_SLOT", "22023")
+    if (snapshot == "use") != session.in_block and snapshot != "nothing":
+        where = "must be called inside" if snapshot == "use" else "must not be called inside"
+        raise TransactionError(f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{snapshot}') {where} a transaction", "25001")
+    if snapshot == "use":
+        shared_snapshots.check_importing(session)
+    position = await session.slots.create(name, plugin, temporary=temporary)
+    if snapshot == "use":
+        await session.transaction().read_at(position)
+    exported = shared_snapshots.export(session, position) if snapshot == "export" else None
+    return Outcome("CREATE_REPLICATION_SLOT", _CREATED, [(name, lsn_text(position), exported, plugin)])
+
+
+async def _start(session: Session, words: _Words) -> Sender:
+    name = words.value() if words.take("SLOT") else ""
+    if not (name and words.take("LOGICAL")):
+        raise physical()
+    asked, options = words.value(), words.options()
+    if not _POSITION.fullmatch(asked):
+        raise _syntax_error()
+    if session.in_block:
+        raise TransactionError("START_REPLICATION cannot run inside a transaction block", "25001")
+    slot = await session.slots.take(name)
+    try:
+        wanted = options_of(session.catalog, options)
+        if lsn_of(asked) > await session.coordinator.oracle.next():
+            raise QueryError(f"position {asked.upper()} is not one of this cluster's past", "22023")
+        decoder = await Decoder.open(session, wanted, slot, Timestamp(lsn_of(asked)))
+        return Sender(session, session.slots, slot, decoder)
+    except BaseException:
+        session.slots.give_back(slot)
+        raise

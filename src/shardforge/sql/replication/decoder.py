@@ -1,0 +1,439 @@
+"""The commits of a database as messages of pgoutput: whole transactions, in the order of their timestamps.
+
+One feed follows the published tables, their journal and the catalog. So the decoder has the catalog as it was at each
+commit, and reads old rows by their definitions of then. When other storages are published, the feed follows those.
+
+A commit's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are sent as
+one transaction. Invariant: the changes of a transaction, and their order, depend only on what is stored.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import groupby
+from operator import attrgetter, itemgetter
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.ids import INFINITY, Bounds, Timestamp
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import each, yield_now
+from shardforge.shard.leader.watches import Hint
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog import snapshot as snapshots
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_finder
+from shardforge.sql.catalog.loading import snapshots_of
+from shardforge.sql.catalog.replication import journal
+from shardforge.sql.catalog.replication.publishing import Published, publications, published
+from shardforge.sql.catalog.replication.row_positions import Positions
+from shardforge.sql.catalog.replication.slots import Slot
+from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot
+from shardforge.sql.replication import pgoutput
+from shardforge.sql.replication.options import Options
+from shardforge.sql.replication.order import Order, Replay, Versions
+from shardforge.sql.replication.tables import Format, SentTable
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.types.encodings import encode
+from shardforge.txn.feeds.feed import BATCH, Change, Feed, behind, read_changes, rows_at
+
+_CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
+_OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", "extra_float_digits", "bytea_output")
+
+T = TypeVar("T")
+Batches = AsyncGenerator[list[bytes], None]
+Portions = AsyncIterator[list[T]]
+Noted = tuple[SentTable, journal.Step] | journal.Message
+"""An entry of the journal that the consumer wants."""
+
+
+class _Spans:
+    """Keys for a feed: the rows of some tables, and perhaps the catalog and the journal."""
+
+    def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
+        self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
+        self._shared = any(table.sharding.kind == "colocated" for table in tables)
+        self.table_of = table_finder(tables)
+
+    def whole(self) -> list[Bounds]:
+        """See `Keys`."""
+        return sorted(self._spans)
+
+    def owner(self) -> Callable[[bytes], bool] | None:
+        """See `Keys`."""
+        return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
+
+    def infix(self) -> bytes:
+        """See `Keys`."""
+        return b""
+
+
+def _of_catalog(key: bytes) -> bool:
+    return key.startswith(codec.CATALOG_PREFIX)
+
+
+class _Era:
+    """What is published between two changes of the catalog."""
+
+    def __init__(self, catalog: CatalogSnapshot, names: Collection[str], form: Format) -> None:
+        self.catalog = catalog
+        self.functions = CatalogFunctions(catalog, (), form.settings)
+        wanted = [publication for publication in publications(catalog) if publication.name in names]
+        self._by: dict[int, list[Published]] = {}
+        self.tables: dict[int, Table] = {}
+        for table in each(sorted(catalog.tables(), key=attrgetter("id"))):
+            by = [one for publication in wanted if (one := published(catalog, publication, table))]
+            if by and (table.partitioning is None or any(one.publication.via_root for one in by)):
+                self._by[table.id], self.tables[table.id] = by, table
+        self.storages = {storage_number(table): oid for oid, table in self.tables.items()}
+        self.spans = _Spans(self.tables.values(), _CATALOG, *journal.spans(catalog.database.id))
+        self._form = form
+        self._sent: dict[int, SentTable] = {}
+
+    def sent(self, oid: int) -> SentTable:
+        """The messages of a published table."""
+        if oid not in self._sent:
+            self._sent[oid] = SentTable(self.catalog, self.tables[oid], self._by[oid], self._form)
+        return self._sent[oid]
+
+
+class Decoder:
+    """Made by `open`, and used on a preemptible stack. Close it."""
+
+    _era: _Era
+    _feed: Feed
+
+    def __init__(self, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> None:
+        self.position = slot.kept
+        """Everything up to here is decoded."""
+        self.positions = Positions(slot)
+        self._start = max(asked, slot.confirmed)
+        """The consumer has the transactions up to here. They are decoded all the same, because their rows count."""
+        self._is_piece = partial(journal.is_piece, slot.database)
+        self._coordinator, self._clock, self._names = session.coordinator, session.instance.clock, options.publications
+        self._wants_emitted = options.messages
+        self._alone: journal.Message | None = None
+        """The message at this timestamp that belongs to no transaction."""
+        settings = Settings({name: session.settings.show(name) for name in _OF_TEXT})
+        settings.catalog_now = lambda: self._era.functions  # for the labels that enums had then
+        self._form = Format(settings, options.binary, session.context())
+        self._described: dict[int, bytes] = {}
+        self._messages: list[bytes] = []
+        self._timestamp = slot.kept
+        self._now_us = 0
+        self.is_inside = False
+        """Whether a transaction has begun, and has yet to end."""
+
+    @classmethod
+    async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
+        """The changes of some publications that a slot has after a position. Raises: 72000 if they are not kept."""
+        decoder, since = cls(session, options, slot, asked), slot.kept
+        rows = [row async for rows in rows_at(session.coordinator, _Spans((), _CATALOG), since) for _, row in rows]
+        described = [(KIND_OF[type(found)], database, found) for database, found in map(codec.decode_row, each(rows))]
+        decoder._era = _Era(
+            snapshots_of(described, session.catalog.virtual_by_version)[session.catalog.database.id],
+            options.publications,
+            decoder._form,
+        )
+        decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
+        return decoder
+
+    @property
+    def sent(self) -> Timestamp:
+        """The consumer has everything up to here, once it has the batches so far.
+
+        PeerDB comes back with a keepalive's position plus one, so that position has to be decoded too.
+        """
+        return max(Timestamp(self.position - 1), self.positions.last_commit, self._start)
+
+    def close(self) -> None:
+        """Let go of old versions."""
+        self._feed.close()
+
+    async def wait(self, seconds: float) -> None:
+        """Return when something may have been committed, or after so many seconds."""
+        await self._feed.wait(seconds)
+
+    async def messages(self, last: Timestamp = INFINITY) -> Batches:
+        """Batches of all that was committed before this call, up to `last`. Small transactions are read together."""
+        feed, until = self._feed, min(await self._coordinator.oracle.next(), max(last, self.position))
+        await feed.fill(until)
+        while due := await feed.due(until):
+            old = self._era
+            if small := _small_ones(due):
+                await self._small(small)
+            else:
+                async for batch in self._any(due[0][0]):
+                    yield batch
+            yield self._taken()
+            feed.advance(self.position)
+            if (new := self._era) is not old and new.storages != old.storages:
+                added = [table for table in new.tables.values() if storage_number(table) not in old.storages]
+                await feed.switch_to(new.spans, _Spans(added).whole())
+                await feed.fill(until)
+            await yield_now()
+        feed.advance(until)
+        self.position = feed.position
+
+    async def _small(self, hints: Sequence[Hint]) -> None:
+        """Transactions whose hints are all here, and that leave the catalog alone."""
+        era = self._era
+        read = await read_changes(self._coordinator.client, [hint for hint in hints if era.spans.table_of(hint[1])])
+        changes = {timestamp: list(some) for timestamp, some in groupby(read, key=attrgetter("timestamp"))}
+        for timestamp, own in groupby(hints, key=itemgetter(0)):
+            self._timestamp = timestamp
+            found = [(era.sent(era.spans.table_of(one.key) or 0), one) for one in changes.get(timestamp, ())]
+            entries = journal.EntryReader().read(key for _, key in own if self._is_piece(key))
+            journaled = self._wanted(entries, era.storages, era.sent)
+            async for _ in self._rows(partial(_at_once, found), partial(_at_once, journaled)):
+                pass  # all go out in one batch
+            self._commit()
+
+    async def _any(self, timestamp: Timestamp) -> Batches:
+        """A transaction of any size, which may have changed the catalog."""
+        self._timestamp, old = timestamp, self._era
+        of_catalog = self._read((timestamp, _CATALOG[0]), (timestamp, _CATALOG[1]), _of_catalog)
+        redefined = [_redefinition(one) async for some in of_catalog for one in some]
+        new = self._era = _Era(old.catalog.advanced(redefined), self._names, self._form) if redefined else old
+        before = {oid: old.catalog.table_by_id(oid) for oid in new.tables}
+        refilled = [new.sent(oid) for oid, table in new.tables.items() if _is_refilled(before[oid], table)]
+        left_out = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
+        storages = {storage: oid for storage, oid in old.storages.items() if oid not in left_out}
+        rows = _Spans([old.tables[oid] for oid in storages.values()])
+        # The rows of a dropped table may have layouts that neither catalog knows, so its steps are not read.
+        journaled = {storage: oid for storage, oid in storages.items() if oid in new.tables}
+
+        def sent(oid: int) -> SentTable:
+            return (new if storage_number(old.tables[oid]) in new.storages else old).sent(oid)
+
+        async def changes() -> Portions[tuple[SentTable, Change]]:
+            async for some in self._read((timestamp, b""), behind(timestamp), rows.table_of):
+                yield [(sent(rows.table_of(change.key) or 0), change) for change in some]
+
+        async for _ in self._rows(changes, partial(self._entries, journaled, sent)):
+            yield self._taken()
+        if refilled:
+            async for batch in self._empty(old, refilled):
+                yield batch
+            async for _ in self._fill(refilled):
+                yield self._taken()
+        self._commit()
+
+    async def _rows(
+        self,
+        changes: Callable[[], Portions[tuple[SentTable, Change]]],
+        entries: Callable[[], Portions[Noted]],
+    ) -> AsyncIterator[None]:
+        """Send a transaction's rows, with a pause after each portion. Both arguments are read several times."""
+
+        async def net(part: Callable[[bytes, bytes | None, bytes | None], Versions]) -> AsyncIterator[None]:
+            for send in Order(self._send).passes():
+                async for found in changes():
+                    for table, change in each(found):
+                        send(table, *part(change.key, change.before, change.after))
+                    yield
+
+        replay, has_late = Replay(self._send), False
+        async for some in entries():
+            has_late = has_late or any(map(_is_late, some))
+            for table, step in _steps(some):
+                replay.learn(table, step)
+        if replay.has_steps:
+            async for _ in net(replay.earlier):
+                yield
+            async for some in entries():
+                for table, step in _steps(some):
+                    (replay.prepare if step.late else replay.send)(table, step)
+                yield
+        async for _ in net(replay.later if replay.has_steps else _whole_change):
+            yield
+        if has_late:
+            async for some in entries():
+                self._send_late(replay, some)
+                yield
+        if has_late and replay.has_steps:
+            async for _ in net(replay.last):
+                yield
+
+    def _send_late(self, replay: Replay, entries: Iterable[Noted]) -> None:
+        for entry in filter(_is_late, entries):
+            if not isinstance(entry, journal.Message):
+                replay.send(*entry)
+            elif entry.transactional or self._alone is not None:
+                self._emit(entry)
+            else:
+                self._alone = entry
+
+    async def _read(self, low: Hint, high: Hint, wanted: Callable[[bytes], object]) -> AsyncIterator[list[Change]]:
+        async for hints in self._feed.hints(low, high):
+            yield await read_changes(self._coordinator.client, [hint for hint in hints if wanted(hint[1])])
+
+    async def _entries(self, storages: Mapping[int, int], sent: Callable[[int], SentTable]) -> Portions[Noted]:
+        reader = journal.EntryReader()
+        async for hints in self._feed.hints((self._timestamp, b""), behind(self._timestamp)):
+            yield self._wanted(reader.read(key for _, key in hints if self._is_piece(key)), storages, sent)
+
+    def _wanted(
+        self, entries: Iterable[journal.Entry], storages: Mapping[int, int], sent: Callable[[int], SentTable]
+    ) -> list[Noted]:
+        """The messages, and the steps in some storages, which are given with the oids of their tables."""
+        return [
+            (sent(storages[entry.storage]), entry) if isinstance(entry, journal.Step) else entry
+            for entry in entries
+            if (entry.storage in storages if isinstance(entry, journal.Step) else self._wants_emitted)
+        ]
+
+    # ---- new storages ----------------------------------------------------------------------------
+
+    async def _empty(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
+        """Take away all rows that some tables had before the transaction."""
+        emptied: list[SentTable] = []
+        for one in tables:
+            before = old.tables.get(one.table.id)
+            if before is None:
+                continue
+            if one.table.truncated_epoch > before.epoch:
+                emptied.append(one)
+            elif old.sent(before.id).identified:
+                async for batch in self._delete_all(old.sent(before.id)):
+                    yield batch
+            elif await self._had_rows(before):
+                emptied.append(one)
+        # As in PostgreSQL, the TRUNCATE of a partition is not sent where its rows go out as another table's.
+        emptied = [one for one in emptied if "truncate" in one.actions and one.oid == one.table.id]
+        for one in emptied:
+            self._describe(one)
+        if emptied:
+            self._add(pgoutput.truncate([one.oid for one in emptied]))
+
+    async def _had_rows(self, table: Table) -> bool:
+        found = rows_at(self._coordinator, _Spans([table]), Timestamp(self._timestamp - 1))
+        try:
+            return await anext((True async for rows in found if rows), False)
+        finally:
+            await found.aclose()
+
+    async def _delete_all(self, table: SentTable) -> Batches:
+        if "delete" in table.actions:
+            async for rows in rows_at(self._coordinator, _Spans([table.table]), Timestamp(self._timestamp - 1)):
+                for _, value in each(rows):
+                    if table.passes("delete", row := table.decode(value)):
+                        self._send(table, table.delete(row))
+                yield self._taken()
+
+    def _fill(self, tables: Sequence[SentTable]) -> AsyncIterator[None]:
+        """Send all rows of new storages as new ones. They need not be versions of this transaction."""
+        timestamp, storages = self._timestamp, {storage_number(one.table): one.table.id for one in tables}
+
+        async def changes() -> Portions[tuple[SentTable, Change]]:
+            for table in (one for one in tables if "insert" in one.actions):
+                async for rows in rows_at(self._coordinator, _Spans([table.table]), timestamp):
+                    yield [(table, Change(timestamp, key, None, value)) for key, value in rows]
+
+        async def steps() -> Portions[Noted]:
+            async for some in self._entries(storages, self._era.sent):
+                yield [(table, replace(step, rewrites=True)) for table, step in _steps(some)]
+
+        return self._rows(changes, steps)
+
+    # ---- messages --------------------------------------------------------------------------------
+
+    def _send(self, table: SentTable, message: bytes) -> None:
+        self._describe(table)
+        self._add(message)
+
+    def _committed_us(self) -> int:
+        return self._coordinator.oracle.timeline.time_of(self._timestamp) - UNIX_EPOCH_TO_2000_US
+
+    def _emit(self, message: journal.Message) -> None:
+        self._begin()
+        size = pgoutput.DATA_HEADER + len(self._header_of(message, 0)) + len(message.content)
+        position = self.positions.take(self._timestamp, size)
+        self._put(position, sliced.joined([self._header_of(message, position), message.content]))
+
+    def _header_of(self, message: journal.Message, position: int) -> bytes:
+        prefix = encode(message.prefix, self._form.settings.client_encoding)
+        return pgoutput.emitted_header(position, prefix, len(message.content), transactional=message.transactional)
+
+    def _begin(self) -> None:
+        timestamp = self._timestamp
+        if not self.is_inside:
+            self.is_inside, self._now_us = True, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+            number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
+            self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
+
+    def _describe(self, table: SentTable) -> None:
+        """Begin the transaction and describe the table, unless the consumer has that."""
+        self._begin()
+        if self._timestamp > self._start and self._described.get(table.oid) != table.description:
+            self._described[table.oid] = table.description
+            self._put(0, table.description)  # a replay describes tables at other places, so this takes no position
+
+    def _add(self, message: bytes) -> None:
+        self._put(self.positions.take(self._timestamp, pgoutput.DATA_HEADER + len(message)), message)
+
+    def _put(self, position: int, message: bytes) -> None:
+        if self._timestamp > self._start:
+            self._messages.append(pgoutput.data_header(position, self._now_us) + message)
+
+    def _commit(self) -> None:
+        timestamp, alone, self._alone = self._timestamp, self._alone, None
+        if self.is_inside:
+            if alone is not None:  # a transaction shares its timestamp, and only one of them can end there
+                self._emit(alone)
+            self.is_inside, self._now_us = False, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+            self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, self._committed_us()))
+            self.positions.end(timestamp)
+        elif alone is not None:
+            self._now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+            self._put(timestamp, sliced.joined([self._header_of(alone, timestamp), alone.content]))
+            self.positions.end(timestamp)
+        self.position = timestamp
+
+    def _taken(self) -> list[bytes]:
+        messages, self._messages = self._messages, []
+        return messages
+
+
+def _small_ones(due: list[Hint]) -> list[Hint]:
+    """The first transactions that are there whole, and that leave the catalog alone."""
+    cut = next((timestamp for timestamp, key in due if _of_catalog(key)), due[-1][0] + (len(due) < BATCH))
+    return due[: bisect_left(due, (cut, b""))]
+
+
+def _steps(entries: Iterable[Noted]) -> list[tuple[SentTable, journal.Step]]:
+    return [entry for entry in entries if not isinstance(entry, journal.Message)]
+
+
+def _is_late(entry: Noted) -> bool:
+    return isinstance(entry, journal.Message) or entry[1].late
+
+
+async def _at_once(items: list[T]) -> Portions[T]:
+    yield items
+
+
+def _whole_change(key: bytes, before: bytes | None, after: bytes | None) -> Versions:
+    return before, after
+
+
+def _is_refilled(before: Table | None, table: Table) -> bool:
+    """Whether a table is new, or has a new storage with other rows. A mere rewrite has the same ones."""
+    return before is None or max(table.truncated_epoch, table.written_epoch) > before.epoch
+
+
+def _is_only_emptied(before: Table | None, table: Table) -> bool:
+    """Whether a table was truncated, and what was written before that can be read by its former definition."""
+    return before is not None and table.truncated_epoch > before.epoch and table.layouts == before.layouts
+
+
+def _redefinition(change: Change) -> snapshots.Change:
+    database, found = codec.decode_row(change.after or change.before or b"")
+    return snapshots.Change(KIND_OF[type(found)], database, found.id, None if change.after is None else found)

@@ -1,0 +1,121 @@
+"""The work of the SQL functions that read a slot and that emit messages.
+
+Source: PostgreSQL 15, src/backend/replication/logical/logicalfuncs.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import aclosing, closing
+from itertools import chain
+from typing import Final, TypeAlias
+
+from shardforge.errors import unsupported
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.replication.journal import Message
+from shardforge.sql.execute.dml.journal import write_entries
+from shardforge.sql.execute.executable import ATTEMPT
+from shardforge.sql.execute.spilling.row_files import RowFile
+from shardforge.sql.replication import pgoutput
+from shardforge.sql.replication.decoder import Decoder
+from shardforge.sql.replication.options import options_of
+from shardforge.sql.replication.slots import SessionSlots
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction import read_only
+from shardforge.sql.session.transaction.savepoint import Savepoints
+from shardforge.storage.spill import SpillSpace
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.internal import transact
+
+Row: TypeAlias = tuple[int, int, bytes]
+"""A position, the number of a transaction, and a message of pgoutput."""
+
+MEMORY_BYTES: Final = 1 << 20
+"""Rows go to a temporary file whenever their messages take so much."""
+
+
+class _Answer:
+    """The rows of one call. All are found before the first is returned, so the slot is free while they are used."""
+
+    def __init__(self, spill: SpillSpace) -> None:
+        self._spill = spill
+        self._file: RowFile | None = None
+        self._rows: list[Row] = []
+        self._bytes = 0
+
+    async def fill(self, decoder: Decoder, last: Timestamp, enough: int | None) -> Timestamp:
+        """Take whole transactions up to a position, or until there are enough rows. Returns where they end."""
+        count = number = position = 0
+        async with aclosing(decoder.messages(last)) as batches:
+            async for batch in batches:
+                for message in each(batch):
+                    kind = message[pgoutput.DATA_HEADER]
+                    position = pgoutput.read_data_header(message)[0] or position  # a table's description has none
+                    number = pgoutput.read_number(message) if kind == pgoutput.BEGIN else number
+                    self._add((position, number, message[pgoutput.DATA_HEADER :]))
+                    count += 1
+                    number = 0 if kind == pgoutput.COMMIT else number
+                    if not number and enough and count >= enough:
+                        return Timestamp(position)
+        return min(decoder.position, last)
+
+    def _add(self, row: Row) -> None:
+        self._rows.append(row)
+        self._bytes += len(row[2])
+        if self._bytes > MEMORY_BYTES:
+            self._file = self._file or RowFile(self._spill.file())
+            self._file.add(self._rows)
+            self._file.finish()
+            self._rows, self._bytes = [], 0
+
+    def __iter__(self) -> Iterator[Row]:
+        return chain(chain.from_iterable(self._file or ()), self._rows)
+
+
+class ReplicationFunctions:
+    """One session's."""
+
+    def __init__(self, session: SessionState, slots: SessionSlots, savepoints: Savepoints) -> None:
+        self._session, self._slots, self._savepoints = session, slots, savepoints
+
+    async def changes(
+        self, name: str, last: int | None, enough: int | None, given: Mapping[str, str], *, consumes: bool
+    ) -> Iterator[Row]:
+        """What a stream of a slot would send now. A limit of 0 is none. Raises: as START_REPLICATION."""
+        session, slots = self._session, self._slots
+        if consumes and ATTEMPT in self._savepoints:  # its second run would miss the changes
+            hint = "Store the changes with a plain INSERT ... SELECT first, or peek at them and advance the slot."
+            raise unsupported("consuming a slot in a statement that locks rows or has changes in WITH", hint=hint)
+        slot, answer = await slots.take(name), _Answer(session.instance.spill)
+        try:
+            options = options_of(session.catalog, given)
+            with closing(await Decoder.open(session, options, slot, Timestamp(0))) as decoder:
+                end = await answer.fill(decoder, Timestamp(last or INFINITY), enough)
+            if consumes:
+                session.has_lasting_effects = True
+                await slots.confirm(name, max(end, slot.confirmed), decoder.positions, decoder.position)
+            else:
+                await slots.note_peek(name, decoder.positions)
+        finally:
+            slots.give_back(slot)
+        return iter(answer)
+
+    async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> Timestamp:
+        """Write a message for the slots of the database, and return a position. Raises: 25006, 53100."""
+        session, coordinator = self._session, self._session.coordinator
+        if session.stale is not None or (transactional and session.read_only):
+            raise read_only.refusal("pg_logical_emit_message()", "" if session.stale is None else session.stale.hint)
+        coordinator.check_room()  # the journal consists of deletions, which a full disk lets pass
+
+        async def write(transaction: Transaction) -> Transaction:
+            write_entries(transaction, session.catalog.database.id, [Message(prefix, content, transactional)])
+            transaction.has_emitted = True
+            return transaction
+
+        if transactional:
+            await write(session.transaction())
+            return await coordinator.oracle.next()
+        committed = await transact(coordinator, write)
+        session.has_lasting_effects = True
+        return committed.timestamp

@@ -1,0 +1,188 @@
+"""The order of a transaction's changes. A subscriber checks unique keys row by row, so it has to be one that works.
+
+A feed has the net change of each row. Deletes come first and inserts last. Between them come the steps of the journal
+(`catalog.replication.journal`), as they were made. Updates of unique values are steps, unless the cluster's version or
+the publication is newer than they are. Then an update that gives up a value that an update takes is sent as a delete
+and a later insert. Messages and the late steps between them follow all of this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, TypeAlias
+
+from shardforge.scheduler.keytables import KeyTable
+from shardforge.sql.catalog.replication.journal import Part, Step
+from shardforge.sql.replication.tables import OPAQUE, Row, SentTable
+
+Send: TypeAlias = Callable[[SentTable, bytes], None]
+Pass: TypeAlias = Callable[[SentTable, bytes | None, bytes | None], None]
+Versions: TypeAlias = tuple[bytes | None, bytes | None]
+"""A stored row before and after a change. Both are None where there is no change."""
+
+TAKEN_MAX: Final = 200_000
+"""If the updates of a transaction take more unique values, each value counts as taken."""
+_APART: Final = {"insert", "delete"}
+"""The actions that an update needs to be sent in two parts."""
+
+
+class Order:
+    """Sends net changes. Give each of `passes` all of them, as (table, stored row before, after)."""
+
+    def __init__(self, send: Send) -> None:
+        self._send = send
+        self._taken: set[bytes] | None = set()
+        """The unique keys that updates take; None: too many to be kept."""
+        self._moves = 0
+        self._inserts = False
+
+    def passes(self) -> Iterator[Pass]:
+        """One pass is enough unless tables have unique indexes beside their primary keys."""
+        yield self._first
+        if self._moves:
+            yield self._give_up
+            yield self._move
+        if self._inserts:
+            yield self._insert
+
+    def _first(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        old, new = _visible(table, before, after)
+        if new is None:
+            if old is not None:
+                self._send(table, table.delete(old))
+        elif old is None:
+            if table.unique:
+                self._inserts = True
+            else:
+                self._send(table, table.insert(new))
+        elif not table.unique or table.unique_keys(old) == (keys := table.unique_keys(new)):
+            self._send(table, table.update(old, new))
+        else:
+            self._moves += 1
+            if self._taken is not None:
+                self._taken |= keys - table.unique_keys(old)
+                self._taken = None if len(self._taken) > TAKEN_MAX else self._taken
+
+    def _give_up(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        if (moved := self._moved(table, before, after)) and moved[2]:
+            self._send(table, table.delete(moved[0]))
+
+    def _move(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        if moved := self._moved(table, before, after):
+            old, new, apart = moved
+            self._send(table, table.insert(new) if apart else table.update(old, new))
+
+    def _moved(self, table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row, Row, bool] | None:
+        """Of an update that changes unique keys: both rows, and whether it goes as a delete and an insert."""
+        old, new = _visible(table, before, after) if table.unique else (None, None)
+        if old is None or new is None or (had := table.unique_keys(old)) == (has := table.unique_keys(new)):
+            return None
+        taken, alone = self._taken, self._moves == 1
+        wanted = not alone and any(taken is None or key in taken or key.startswith(OPAQUE) for key in had - has)
+        return old, new, wanted and table.actions >= _APART
+
+    def _insert(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+        old, new = _visible(table, before, after) if table.unique else (None, None)
+        if old is None and new is not None:
+            self._send(table, table.insert(new))
+
+
+class _Row:
+    """A key that has steps."""
+
+    def __init__(self, first: bytes | None, *, written: bool) -> None:
+        self.first = first
+        """What the first step has found there."""
+        self.written = written
+        """Whether that may differ from the row before the transaction."""
+        self.unsent = written and first is not None
+        """Whether the row is new, and has yet to be inserted."""
+        self.last = first
+        self.late = False
+        """Whether its last step is a late one."""
+
+
+class Replay:
+    """Sends a transaction's steps, between the changes that only the versions tell.
+
+    Give all steps to `learn`, then send the `earlier` changes, `send` the steps, and send the `later` changes.
+    A late step is only given to `prepare` in its turn. These are sent afterwards, followed by the `last` changes.
+    """
+
+    def __init__(self, send: Send) -> None:
+        self._send = send
+        self._rows: KeyTable[_Row] = KeyTable()
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether it has learnt of any."""
+        return bool(self._rows)
+
+    def learn(self, table: SentTable, step: Step) -> None:
+        """Note which keys the next step concerns."""
+        if step.old is not None and step.part is not Part.ARRIVES:
+            row = self._row(table.key_of(step.old), step.old, written=step.rewrites)
+            row.last, row.late = None, step.late
+        if step.new is not None and step.part is not Part.LEAVES:
+            row = self._row(table.key_of(step.new), None, written=True)
+            row.last, row.late = step.new, step.late
+
+    def _row(self, key: bytes, first: bytes | None, *, written: bool) -> _Row:
+        row = self._rows.get(key)
+        if row is None:
+            row = self._rows[key] = _Row(first, written=written)
+        return row
+
+    def earlier(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
+        """The update or delete of a key that precedes all steps. It may free a value that a step takes."""
+        row = self._rows.get(key)
+        if before is None or (row is not None and not row.written):
+            return None, None
+        if row is None:
+            return before, after
+        row.unsent = False
+        return before, row.first
+
+    def prepare(self, table: SentTable, step: Step) -> None:
+        """Insert the row that a step changes, if it is new and this is its first one."""
+        if step.old is not None and step.rewrites and (row := self._rows[table.key_of(step.old)]).unsent:
+            row.unsent = False
+            self._change(table, *_visible(table, None, step.old))
+
+    def send(self, table: SentTable, step: Step) -> None:
+        """Send the next step."""
+        self.prepare(table, step)
+        old, new = _visible(table, step.old, step.new)
+        if step.part is not Part.WHOLE and table.actions >= _APART:
+            old, new = (old, None) if step.part is Part.LEAVES else (None, new)
+        elif step.part is Part.LEAVES:
+            return
+        self._change(table, old, new)
+
+    def _change(self, table: SentTable, old: Row | None, new: Row | None) -> None:
+        if new is not None:
+            self._send(table, table.insert(new) if old is None else table.update(old, new))
+        elif old is not None:
+            self._send(table, table.delete(old))
+
+    def later(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
+        """The insert of a key without steps. Steps may also end early, while a table is in no publication."""
+        row = self._rows.get(key)
+        if row is None:
+            return (None, after) if before is None else (None, None)
+        return (None, None) if row.late or row.last == after else (row.last, after)
+
+    def last(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
+        """What is left of the change of a key whose late steps have ended early."""
+        row = self._rows.get(key)
+        return (row.last, after) if row is not None and row.late and row.last != after else (None, None)
+
+
+def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:
+    """A row before and after, as far as the subscriber has it. An update may move it across the row filter."""
+    action = "insert" if before is None else "delete" if after is None else "update"
+    if action not in table.actions or not (before is None or table.identified):
+        return None, None
+    old = None if before is None else table.decode(before)
+    new = None if after is None else table.decode(after)
+    return old if table.passes(action, old) else None, new if table.passes(action, new) else None

@@ -1,0 +1,139 @@
+"""One stream of changes to a consumer, with its keepalives and the consumer's confirmations.
+
+Source: PostgreSQL 15, src/backend/replication/walsender.c.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from typing import Final
+
+from shardforge.errors import DatabaseError, NetworkError
+from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import Signal, cancel_all
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.catalog.replication.slots import Slot
+from shardforge.sql.replication import pgoutput
+from shardforge.sql.replication.decoder import Decoder
+from shardforge.sql.replication.slots import SessionSlots
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.settings.parameters import milliseconds
+from shardforge.sql.session.state import SessionState
+
+KEEPALIVE_SECONDS: Final = 1.0
+ANSWER_SECONDS: Final = 0.1
+"""The least time between two keepalives, and between two changes of the slot."""
+IDLE_SECONDS: Final = 5.0
+"""So often the slot follows the time while nothing is sent."""
+
+Write = Callable[[list[bytes]], Awaitable[None]]
+
+log = logging.getLogger("shardforge.replication")
+
+
+class Sender:
+    """A stream from a slot that the session has taken. Close it."""
+
+    def __init__(self, session: SessionState, slots: SessionSlots, slot: Slot, decoder: Decoder) -> None:
+        self._slots, self._slot, self._decoder = slots, slot, decoder
+        self._clock = session.instance.clock
+        self._state = session.sending[slot.name]
+        self._state.streams, self._state.sent, self._state.heard_us = True, decoder.sent, self._clock.wall_us()
+        self._state.flushed = 0
+        self._is_between = False
+        """Whether a whole transaction was written last, or nothing is left to be written."""
+        self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
+        self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
+        """A consumer that says nothing for so long has gone."""
+        self._asked = Signal()
+        self._writing = asyncio.Lock()
+
+    def hear(self, message: bytes) -> None:
+        """Take a message of the consumer. Raises: 08P01."""
+        state = self._state
+        self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
+        if (status := pgoutput.read_status(message)) is not None:
+            state.written, flushed, state.applied, answer = status
+            state.flushed = max(state.flushed, min(flushed, state.sent))
+            if answer or self._has_confirmed:
+                self._asked.send()
+
+    async def run(self, write: Write) -> None:
+        """Send until this is cancelled. `write` returns when the consumer can take more. Raises: what ends it."""
+        tasks = [
+            asyncio.create_task(work) for work in (preemptible(self._send(write)), self._attend(write), self._watch())
+        ]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await next(task for task in tasks if task in done)
+        finally:
+            await cancel_all(tasks)
+
+    async def _send(self, write: Write) -> None:
+        decoder = self._decoder
+        while True:
+            async with aclosing(decoder.messages()) as batches:
+                async for batch in batches:
+                    if decoder.positions.spare_until > self._slot.spare_until:
+                        await self._store()  # restart_lsn is below a position before the consumer has that
+                    async with self._writing:
+                        # No keepalive can come before the batch any more.
+                        self._state.sent = decoder.sent
+                        if batch:
+                            self._is_between = not decoder.is_inside
+                        await write(batch)
+            self._state.sent, self._is_between = decoder.sent, True
+            await decoder.wait(KEEPALIVE_SECONDS / 2)
+
+    async def _attend(self, write: Write) -> None:
+        """Keepalives go out also during a long scan."""
+        while True:
+            async with self._writing:
+                now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+                silent = self._silence_seconds > self._timeout_seconds / 2
+                # pgjdbc confirms a keepalive by itself if the last message lies before what its user has confirmed.
+                # A row may well do so while earlier transactions still wait in the user's queue.
+                # psycopg2 confirms one before the first message, and dlt starts behind rows that it has yet to store.
+                position = self._state.sent if self._is_between else self._slot.confirmed
+                await write([pgoutput.keepalive(position, now_us, answer=silent)])
+            pause = self._timeout_seconds / 8  # a consumer is asked in good time, however short its timeout is
+            await self._clock.sleep(min(ANSWER_SECONDS, pause))
+            await self._asked.wait(min(KEEPALIVE_SECONDS, pause))
+
+    async def _watch(self) -> None:
+        """Store confirmations, and notice a consumer that has gone or a slot that was given up."""
+        while True:
+            await self._clock.sleep(2 * ANSWER_SECONDS)
+            if self._silence_seconds > self._timeout_seconds:
+                raise NetworkError("terminating walsender process due to replication timeout", "08006")
+            if self._has_confirmed or self._clock.monotonic_ns() - self._stored_ns > IDLE_SECONDS * 1e9:
+                await self._store()
+
+    @property
+    def _silence_seconds(self) -> float:
+        return (self._clock.monotonic_ns() - self._heard_ns) / 1e9
+
+    @property
+    def _has_confirmed(self) -> bool:
+        """Whether the consumer has confirmed changes that the slot still has."""
+        return self._slot.confirmed < min(self._state.flushed, self._decoder.positions.last_commit)
+
+    async def _store(self) -> None:
+        state, self._stored_ns = self._state, self._clock.monotonic_ns()
+        confirmed = Timestamp(max(state.flushed, self._slot.confirmed))
+        self._slot = await self._slots.confirm(state.slot, confirmed, self._decoder.positions, self._decoder.position)
+
+    async def close(self) -> None:
+        """Store the last confirmation, and give the slot back."""
+        try:
+            if self._state.flushed > self._slot.confirmed:
+                await self._store()
+        except DatabaseError as error:
+            log.info('replication slot "%s" will send some changes again: %s', self._slot.name, error.message)
+        finally:
+            self._decoder.close()
+            self._slots.give_back(self._slot)

@@ -1,0 +1,143 @@
+"""The messages for the rows of published tables."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from msgspec.structs import replace
+
+from shardforge.errors import unsupported
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.replication.publishing import Published, identity_names, sent_columns
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.typenames import routines_named, types_named
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.dml.rowwriter import RowWriter
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.sql.replication import pgoutput
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.stored.expressions import bind_stored, bind_to_evaluate, columns_of
+from shardforge.sql.types.encodings import encode
+from shardforge.sql.types.registry import output_function, send_function
+
+Row: TypeAlias = tuple[Any, ...]
+
+OPAQUE: Final = b"?"
+"""Begins what stands for a key that is not computed. Any other update of the transaction may take that key."""
+
+
+class Format(NamedTuple):
+    """How values are written."""
+
+    settings: Settings
+    binary: bool
+    context: ExecContext
+
+
+class SentTable:
+    """One table's rows as messages."""
+
+    def __init__(self, catalog: CatalogSnapshot, table: Table, by: Sequence[Published], form: Format) -> None:
+        """`by`: the publications that have the table. Raises: 0A000 if their column lists differ."""
+        shown = next((one.shown for one in by if one.shown is not table), table)
+        by = [one for one in by if one.shown is shown]
+        columns = sent_columns(shown, by[0].listed)
+        if any(sent_columns(shown, one.listed) != columns for one in by):
+            raise unsupported(f'different column lists for table "{shown.name}" in different publications')
+        self.table, self.oid = table, shown.id
+        self.actions = {action for one in by for action in one.publication.actions}
+        change = ChangePlanner(catalog).of_table(table)
+        writer = RowWriter(table, change.index_expressions, change.index_predicates)
+        self.decode, self._row_key = writer.decode, writer.row_key
+        unique = [index for index in writer.indexes if index.index.unique]
+        self.unique = bool(unique)
+        self._computed = [index for index in unique if not _runs_code(index.index)]
+        self._opaque = [
+            [writer.position[attnum] for attnum in _columns(table, index.index)]
+            for index in unique
+            if _runs_code(index.index)
+        ]
+        places = {column.name: writer.position[column.id] for column in table.columns if not column.dropped}
+        identity = identity_names(table)
+        self.identified = bool(identity) or table.replica_identity == "f"
+        self._context, self._form = form.context, b"b" if form.binary else b"t"
+        self._fields = [(places[column.name], _writer(column.type_oid, form)) for column in columns]
+        self._keys = [column.name in identity for column in columns]
+        self._full = table.replica_identity == "f"
+        layout = {ColumnId(column.id): places[column.name] for column in shown.columns if column.name in places}
+        self._filters: dict[str, list[Callable[[Row, Any], Any]]] = {}
+        as_in_queries = replace(shown, text_order=catalog.database.text_order)
+        for action in self.actions:
+            texts = [one.listed and one.listed.condition for one in by if action in one.publication.actions]
+            if all(texts):
+                self._filters[action] = [
+                    compile_expression(bind_to_evaluate(as_in_queries, text), layout) for text in texts if text
+                ]
+        described = tuple(
+            pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)
+            for one, key in zip(columns, self._keys, strict=True)
+        )
+        relation = pgoutput.Relation(shown.id, *catalog.qualified_name(shown), table.replica_identity, described)
+        self.description = pgoutput.relation(relation, lambda text: encode(text, form.settings.client_encoding))
+
+    def passes(self, action: str, row: Row | None) -> bool:
+        """Whether a row is there and passes the row filters."""
+        filters = self._filters.get(action)
+        return row is not None and (filters is None or any(passes(row, self._context) for passes in filters))
+
+    def key_of(self, stored: bytes) -> bytes:
+        """The key of a stored row."""
+        return self._row_key(self.decode(stored))
+
+    def unique_keys(self, row: Row) -> set[bytes]:
+        """The row's keys in the unique indexes, but for the primary one."""
+        keys = {entry.key for index in self._computed for entry in index.entries(row, self._context) if entry.unique}
+        return keys | {OPAQUE + repr([places, *[row[at] for at in places]]).encode() for places in self._opaque}
+
+    def insert(self, row: Row) -> bytes:
+        """The message for a new row."""
+        return pgoutput.change_header(b"I", self.oid) + b"N" + pgoutput.row(self._values(row), self._form)
+
+    def update(self, old: Row, new: Row) -> bytes:
+        """The message for a changed row. It has the old identity if that is the whole row, or has changed."""
+        moved = self._full or any(
+            key and old[at] != new[at] for key, (at, _) in zip(self._keys, self._fields, strict=True)
+        )
+        before = self._identity(old) if moved else b""
+        return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(self._values(new), self._form)
+
+    def delete(self, row: Row) -> bytes:
+        """The message for a row that has gone."""
+        return pgoutput.change_header(b"D", self.oid) + self._identity(row)
+
+    def _values(self, row: Row) -> list[bytes | None]:
+        return [None if row[at] is None else write(row[at]) for at, write in self._fields]
+
+    def _identity(self, row: Row) -> bytes:
+        fields = zip(self._keys, self._fields, strict=True)
+        values = [write(row[at]) if key and row[at] is not None else None for key, (at, write) in fields]
+        return (b"O" if self._full else b"K") + pgoutput.row(values, self._form)
+
+
+def _texts(index: Index) -> list[str]:
+    return [text for text in (index.predicate, *[part.expression for part in index.columns]) if text]
+
+
+def _runs_code(index: Index) -> bool:
+    """Whether an index may call a user's function. That must not run with the rights of the consumer."""
+    return any(routines_named(text) or types_named(text) for text in _texts(index))
+
+
+def _columns(table: Table, index: Index) -> list[int]:
+    used = {attnum for text in _texts(index) for attnum in columns_of(bind_stored(table, text))}
+    return sorted(used | {part.column_id for part in index.columns if part.column_id})
+
+
+def _writer(type_oid: int, form: Format) -> Callable[[Any], bytes]:
+    if form.binary:
+        return send_function(type_oid, form.settings)
+    output, encoding = output_function(type_oid, form.settings), form.settings.client_encoding
+    return lambda value: encode(output(value), encoding)

@@ -1,0 +1,47 @@
+"""The statistics of a table for the background, where no client's session evaluates its index expressions."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import run_preemptible
+from shardforge.sql.catalog.descriptors import SUPERUSER, Table
+from shardforge.sql.catalog.statistics import TableStatistics
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.maintenance import add_computed_indexes
+from shardforge.sql.session.ddl.context import begin_ddl
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.session import Session
+from shardforge.sql.statistics.analysis import Analysis
+from shardforge.sql.statistics.sampling import Sample
+
+EXPRESSIONS_SECONDS: Final = 30.0
+"""A function in an index may be slow, or never return. The other tables must not wait for it for ever."""
+
+
+async def summarize(instance: Instance, database: str, table: Table, sample: Sample) -> TableStatistics:
+    """The statistics from a sample. Indexes whose expressions fail get none. Raises: 3D000."""
+    analysis = Analysis(table, sample)
+    if not analysis.computed_indexes:
+        return analysis.statistics
+    owner = instance.catalog.current(database).role_by_id(SUPERUSER)
+    assert owner is not None, "the first role cannot be dropped"
+    session = Session(instance, user=owner.name, database=database)
+    instance.remove(session)  # it is no user of the database, so DROP DATABASE does not wait for it
+    await followed_by(_evaluate(session, table, analysis), session.close)
+    return analysis.statistics
+
+
+async def _evaluate(session: Session, table: Table, analysis: Analysis) -> None:
+    session.settings.set("lock_timeout", "1", local=False)
+    session.begin_statement("ANALYZE")
+    ddl = Ddl(begin_ddl(session))
+    ddl.transaction.read_only = True
+    try:
+        async with asyncio.timeout(EXPRESSIONS_SECONDS):
+            await run_preemptible(add_computed_indexes, ddl, table, analysis)
+    except (QueryError, TimeoutError):
+        return  # the columns and the plain indexes have their statistics

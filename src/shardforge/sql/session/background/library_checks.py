@@ -1,0 +1,156 @@
+"""Checks in the background which library ICU has made the keys of older indexes (`ddl.indexes.libraries`).
+
+Every process watches the catalog, because each may have other libraries. The first one that finds a fitting library
+records it for all.
+
+Invariant: from the moment at which a process knows an unchecked table, its statements on that table wait for the check.
+They wait at a lock of this process alone (`check_lock`), so `lock_timeout` and the search for deadlocks apply.
+Without the lock nothing goes wrong either: an unchecked index is not read, and refuses writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import META_SHARD, TableId
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import each, preemptible
+from shardforge.sql.catalog.descriptors import SUPERUSER, Table
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked, stored_indexes
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.indexes.libraries import record_libraries
+from shardforge.sql.session.ddl.context import begin_ddl
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.session import Session
+from shardforge.sql.types.collation.orders import is_available, is_current
+
+CHECKS_AT_ONCE: Final = 8
+_FIRST_PAUSE_SECONDS: Final = 0.05
+_PAUSE_SECONDS_MAX: Final = 600.0
+_SETTINGS: Final = {"lock_timeout": "0", "transaction_timeout": "0", "transaction_read_only": "off"}
+"""The defaults that users have chosen for their own sessions must not keep a check from ending."""
+
+log = logging.getLogger("shardforge.catalog")
+
+
+class LibraryChecks:
+    """The checks of one process. They end with the other work of its catalog."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._catalog = instance.catalog
+        self._turns = asyncio.Semaphore(CHECKS_AT_ONCE)
+        self._running: set[TableId] = set()
+        self._unfit: dict[TableId, tuple[object, ...]] = {}
+        """The `_keys_of` tables that no library of this process fits. Another check would find the same."""
+        self._reported: dict[TableId, list[str]] = {}
+
+    async def begin(self) -> None:
+        """Look at the tables that there are, and from now on at each that changes. No client is served before."""
+        self._catalog.listeners.append(self._published)
+        await preemptible(self._consider_all())
+
+    async def _consider_all(self) -> None:
+        catalogs = [self._catalog.current(database.name) for database in self._catalog.databases()]
+        for catalog in catalogs:
+            for table in each(list(catalog.tables())):
+                self._consider(catalog.database.id, table.id)
+
+    def _published(self, revision: Revision) -> None:
+        for change in revision.changes:
+            if change.kind == "relation":
+                self._consider(change.database_id, TableId(change.id))
+
+    def _table(self, database: int, oid: TableId) -> Table | None:
+        catalog = self._catalog.snapshot_of(database)
+        return None if catalog is None else catalog.table_by_id(oid)
+
+    def _is_due(self, table: Table) -> bool:
+        may_store = META_SHARD not in self._catalog.coordinator.frozen
+        return may_store and is_unchecked(table) and self._unfit.get(table.id) != _keys_of(table)
+
+    def _consider(self, database: int, oid: TableId) -> None:
+        table = self._table(database, oid)
+        if oid in self._running:
+            return
+        if table is None:
+            self._unfit.pop(oid, None)
+            self._reported.pop(oid, None)
+        elif self._is_due(table):
+            self._running.add(oid)
+            _ = self._catalog.peers.tasks.spawn(preemptible(self._check(database, oid, self._bar(oid))))
+        else:
+            self._report(table)
+
+    def _bar(self, oid: TableId) -> LockOwner:
+        """Let the table's statements wait, until the returned owner gives up its lock."""
+        barrier = LockOwner()
+        self._catalog.locks.grant(barrier, check_lock(oid), TableLockMode.ACCESS_EXCLUSIVE)
+        return barrier
+
+    async def _check(self, database: int, oid: TableId, barrier: LockOwner) -> None:
+        pause = _FIRST_PAUSE_SECONDS
+        while not await self._attempt(database, oid, barrier):
+            await self._instance.clock.sleep(pause)
+            pause, barrier = min(2 * pause, _PAUSE_SECONDS_MAX), self._bar(oid)
+        self._running.remove(oid)
+        self._consider(database, oid)  # a node of the previous release may have dropped the digests again
+
+    async def _attempt(self, database: int, oid: TableId, barrier: LockOwner) -> bool:
+        """Check a table, and let its statements go on. False: the check has failed."""
+        try:
+            async with self._turns:
+                catalog, table = self._catalog.snapshot_of(database), self._table(database, oid)
+                if catalog is not None and table is not None and self._is_due(table):
+                    session = self._session(catalog)
+                    await followed_by(self._record(session, table, barrier), session.close)
+        except DatabaseError as error:
+            # The error's message may have values of rows.
+            log.warning("the keys of table %d are not checked yet: %s", oid, error.sqlstate)
+            return False
+        finally:
+            self._catalog.locks.release_all(barrier)
+        return True
+
+    def _session(self, catalog: CatalogSnapshot) -> Session:
+        owner = catalog.role_by_id(SUPERUSER)
+        assert owner is not None, "the first role cannot be dropped"
+        session = Session(self._instance, user=owner.name, database=catalog.database.name)
+        self._instance.remove(session)  # it is no user of the database, so DROP DATABASE does not wait for it
+        for name, value in _SETTINGS.items():
+            session.settings.set(name, value, local=False)
+        return session
+
+    async def _record(self, session: Session, table: Table, barrier: LockOwner) -> None:
+        session.begin_statement("")
+        ddl = Ddl(begin_ddl(session))
+        barrier.transaction, barrier.began_us = ddl.transaction.id, session.transaction_us
+        with ddl.transaction.as_of_now():
+            checked = await record_libraries(ddl, table)
+        await session.commit()
+        if is_unchecked(checked):
+            self._unfit[table.id] = _keys_of(checked)
+        elif not all(is_current(order) for index in stored_indexes(checked) for order in index.recorded_orders):
+            log.warning('table "%s" depends on a library ICU of the system until REINDEX', checked.name)
+
+    def _report(self, table: Table) -> None:
+        """Tell the operator what this node cannot write, before a client finds out."""
+        lacking = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
+        if table.partitioning and not all(is_available(part.recorded_order) for part in table.partitioning.columns):
+            lacking.append("the bounds of its partitions")
+        if lacking != self._reported.get(table.id, []):
+            self._reported[table.id] = lacking
+            if lacking:
+                message = 'table "%s" takes no writes at this node, which lacks the library ICU of %s'
+                log.warning(message, table.name, " and ".join(lacking))
+
+
+def _keys_of(table: Table) -> tuple[object, ...]:
+    """What changes when any keys of a table are made anew."""
+    return table.storage_id, table.partitions, [index.number for index in table.indexes]

@@ -1,0 +1,177 @@
+"""The session as a DDL statement may use it: see `sql.ddl`."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Final
+
+from shardforge.scheduler.yielding import ROWS
+from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.session.ddl.restricted import as_owner
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.statistics.renewal import Renewer
+from shardforge.storage.process_folders import machine_directory
+from shardforge.txn.coordinator import Transaction
+
+ENDING_SECONDS: Final = 5.0
+"""How long DROP DATABASE waits for sessions that use it, as PostgreSQL does."""
+
+
+class SessionDdl:
+    """The session as DDL sees it: its transaction, its catalog (own changes included), and a way to speak."""
+
+    def __init__(self, session: SessionState) -> None:
+        self.session = session
+
+    @property
+    def transaction(self) -> Transaction:
+        """The transaction that the change is part of."""
+        return self.session.transaction()
+
+    @property
+    def catalog(self) -> CatalogSnapshot:
+        """The catalog with this transaction's changes."""
+        return self.session.catalog
+
+    @catalog.setter
+    def catalog(self, changed: CatalogSnapshot) -> None:
+        if self.session.stale is None:  # a stale session only locks tables, and keeps the catalog of its timestamp
+            self.session.overlay = changed
+
+    @property
+    def search_path(self) -> tuple[str, ...]:
+        """Where names are looked up."""
+        return self.session.search_path
+
+    @property
+    def store(self) -> CatalogStore:
+        """The node's catalog."""
+        return self.session.instance.catalog
+
+    @property
+    def workers(self) -> Workers | None:
+        """The worker processes for bulk work."""
+        return self.session.instance.workers
+
+    @property
+    def renewer(self) -> Renewer | None:
+        """The background work on statistics."""
+        return self.session.instance.renewer
+
+    @property
+    def statement_us(self) -> int:
+        """When the statement began, in microseconds since 1970."""
+        return self.session.statement_us
+
+    @property
+    def lock_owner(self) -> LockOwner:
+        """Holder of this transaction's table locks."""
+        return self.session.lock_owner
+
+    @property
+    def session_id(self) -> int:
+        """Names the session's temporary schema."""
+        return self.session.process_id
+
+    @property
+    def user(self) -> str:
+        """The role that owns what is created."""
+        return self.session.settings.user
+
+    @property
+    def runs_python(self) -> bool:
+        """Whether functions in Python may be made."""
+        return self.session.runs_python
+
+    @property
+    def search_files(self) -> Path | None:
+        """The folder with files for dictionaries; None: the node keeps nothing on a disk."""
+        config = self.session.instance.config
+        if config.storage.engine == "memory":
+            return None
+        return machine_directory(Path(config.cluster.data_directory)) / "tsearch_data"
+
+    @property
+    def session_user(self) -> str:
+        """The role that SESSION_USER names."""
+        return self.session.settings.session_user
+
+    @property
+    def access(self) -> Access | None:
+        """The limits of the current role; None: it has none."""
+        return self.session.access
+
+    @property
+    def in_block(self) -> bool:
+        """Whether BEGIN has been given."""
+        return self.session.in_block
+
+    @property
+    def shares_transaction(self) -> bool:
+        """Whether the statement is in a block or a script."""
+        return self.session.shares_transaction
+
+    @property
+    def in_body(self) -> bool:
+        """Whether the statement is one of a routine's body."""
+        return self.session.routines.running
+
+    @property
+    def execution(self) -> ExecContext:
+        """The context in which expressions over rows are evaluated."""
+        return self.session.context()
+
+    @property
+    def restricted(self) -> bool:
+        """Whether the statement is run by code inside `as_owner`."""
+        return self.session.settings.restricted
+
+    def as_owner(self, table: Table) -> AbstractContextManager[None]:
+        """A security-restricted operation on a table."""
+        return as_owner(self.session, table)
+
+    async def sessions_left(self, database: str) -> int:
+        """How many other sessions use a database, and go on doing so: one whose client has gone ends in a moment."""
+        return await self.session.backends.using(database, self.session.process_id, ENDING_SECONDS)
+
+    @property
+    def createrole_self_grant(self) -> str:
+        """The options with which the user joins the roles that it creates."""
+        return self.session.settings.show("createrole_self_grant")
+
+    @property
+    def password_encryption(self) -> str:
+        """How new passwords are to be kept."""
+        return self.session.settings.show("password_encryption")
+
+    @property
+    def settings(self) -> Settings:
+        """The session's settings."""
+        return self.session.settings
+
+    @property
+    def checks_bodies(self) -> bool:
+        """check_function_bodies."""
+        return self.session.settings.show("check_function_bodies") == "on"
+
+    def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
+        """Tell the client."""
+        self.session.notice(severity, sqlstate, message, detail=detail, hint=hint)
+        if len(self.session.notices) > ROWS:  # thousands at the statement's end would hold up the loop
+            self.session.channels.speak()
+
+
+def begin_ddl(session: SessionState) -> SessionDdl:
+    """Begin a DDL statement in the session's transaction, and return its context."""
+    context = session.context()
+    context.transaction = session.transaction()
+    context.transaction.begin_statement()
+    return SessionDdl(session)

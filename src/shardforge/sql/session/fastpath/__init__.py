@@ -1,0 +1,9 @@
+"""This package holds the ways in which a session runs a short statement without a task.
+
+    parked_rows   a read or a change of one key, which waits for one call to the key's leader
+    routing       a statement that the leader of its shard runs as a whole
+
+The plans' own part of these ways is in `sql.execute.fastpath`.
+
+Invariant: a fast path gives the answer of the ordinary way, or it declines and has changed nothing.
+"""

@@ -1,0 +1,230 @@
+"""A change of one row that is a transaction by itself. The row's leader locks, computes and commits, all in one call.
+
+The session has no `Transaction` for it, but holds its table locks until the outcome is known (rule R7). A leader in the
+same process computes with the session's own plan and context.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import DeclinedError, run_or_decline, run_to_end
+from shardforge.shard.calls.messages import DECLINED, ChangeDeclined, ChangeMade
+from shardforge.shard.leader.local import Draft
+from shardforge.shard.state.weights import size_of
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey, InsertOne, NewRow, OneRow, add_row
+from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.session.fastpath.routing import messages
+from shardforge.sql.session.fastpath.routing.messages import FILTERED, AddRow
+from shardforge.sql.session.fastpath.routing.requests import request_for
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.route import REQUEST_BYTES_MAX, Route, Standing
+from shardforge.sql.session.results.outcome import Outcome, Row, changed_one
+from shardforge.sql.session.results.parked import Parked
+from shardforge.sql.session.transaction import commit
+from shardforge.sql.types.encodings import UTF8
+from shardforge.txn.commit import unknown_outcome
+from shardforge.txn.lone_change import LoneChange
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.session import Session
+
+_ANY_NODE: Final = 0
+"""An INSERT does its work before it knows its node, so it has one standing for all."""
+
+
+def change_in(draft: Draft, change: ChangeByKey, route: Route, ctx: Parameters) -> bytes:
+    """Compute an UPDATE or DELETE at its leader, and return the result for its session. Raises DeclinedError."""
+    rows = change.draft(draft, ctx)
+    if rows:
+        return route.encode_returned(rows[0])
+    return b"" if rows is None else FILTERED
+
+
+class RoutedChange(Parked):
+    """Such a statement. Once it is sent, it can be taken back only while it waits for a lock."""
+
+    def __init__(self, session: Session, prepared: Prepared, change: OneRow, params: Sequence[Any]) -> None:
+        """Raises: 42501."""
+        super().__init__()
+        self._session = session
+        self._prepared = prepared
+        self._change = change
+        self._params = params
+        session.check_privileges(prepared)
+        self._context = session.statement_context()
+        self._ctx = Parameters(self._context, prepared.arguments(params))
+        self.position = session.instance.catalog.position
+        """The entry of the catalog's log at which its plan is in force."""
+        self._route = prepared.route()
+        self._standing: Standing | None = None
+        self._new: NewRow | None = None
+        self._returned = b""
+        self._request: bytes | None = None
+        """None: the leader is here, and gets this object."""
+        self._call: LoneChange | None = None
+        self._answer: ChangeMade | ChangeDeclined | None = None
+        self._is_given_up = False
+        self._is_second_try = False
+
+    # ---- before the call -------------------------------------------------------------------------
+
+    def find_leader(self) -> bool:
+        """Make the call ready. False: the statement takes the ordinary way."""
+        if self._prepared.columns is not None and not self._can_send_row():
+            return False
+        change = self._change
+        if isinstance(change, InsertOne):
+            standing = self._standing = self._route.standing_at(_ANY_NODE)
+            if standing.may_try() and not self._place_new_row(change):
+                standing.declined()
+        else:
+            assert isinstance(change, ChangeByKey), "it is one or the other"
+            self._place_key(change.access.key((), self._ctx))
+        return self._call is not None and self._session.instance.catalog.position == self.position  # it may yield
+
+    def _can_send_row(self) -> bool:
+        """The row of RETURNING is sent after the commit, when it is too late for an error."""
+        return self._route.is_always_sent and self._session.settings.client_encoding == UTF8
+
+    def _place_key(self, key: bytes | None) -> None:
+        session, ctx = self._session, self._ctx
+        shard = None if key is None else session.coordinator.lone_shard(key)
+        if key is None or shard is None:
+            return
+        standing = self._standing = self._route.standing_at(shard.node)
+        if not standing.may_try():
+            return
+        if shard.local is None:
+            self._request = request_for(session, self._prepared, standing, ctx.params, ctx.eval)
+            if self._request is None:
+                return
+        self._call = LoneChange(session.coordinator, shard, key, self._answered)
+
+    def _place_new_row(self, change: InsertOne) -> bool:
+        coordinator, catalog = self._session.coordinator, self._session.instance.catalog
+        try:
+            new = self._new = change.new_row(self._context, self._ctx)
+            self._returned = self._route.encode_returned(new.returned)
+        except (DatabaseError, DeclinedError):  # the ordinary way may meet a duplicate key before this error
+            return False
+        shard = coordinator.lone_shard(new.key)
+        if shard is None or size_of(new.writes) > REQUEST_BYTES_MAX:
+            return False
+        for key, _ in new.writes:
+            if coordinator.router.shard_of(key) is not shard:
+                return False
+        if shard.local is None:
+            self._request = messages.encode(AddRow(catalog.defined, catalog.position, new.vacant, new.writes))
+        self._call = LoneChange(coordinator, shard, new.key, self._answered)
+        return True
+
+    # ---- the call --------------------------------------------------------------------------------
+
+    def send(self) -> None:
+        """Hand the change to its leader."""
+        session, call = self._session, self._call
+        assert call is not None, "it has found its leader"
+        began_us: int | None = None
+        # A function may have begun a transaction. The search for deadlocks would then not lead to this change.
+        if session.open_transaction is None:
+            session.lock_owner.transaction = call.txn
+            if self._new is None:  # an INSERT whose key is in use mostly ends in an error
+                began_us = session.transaction_us
+        call.send(self if self._request is None else self._request, began_us, session.settings.lock_timeout_ms)
+
+    def compute(self, draft: Draft) -> bytes:
+        """Fill the draft of a leader in this process. It may have waited, and the session may have gone on."""
+        if self._is_given_up:
+            raise DeclinedError
+        if isinstance(self._change, ChangeByKey):
+            try:
+                return change_in(draft, self._change, self._route, self._ctx)
+            except DeclinedError:
+                if self._session.open_transaction is not None:  # it must not wait, as in `send`
+                    draft.blocker = None
+                raise
+        assert self._new is not None, "the row was made for its key"
+        add_row(draft, self._new.vacant, self._new.writes)
+        return b""
+
+    def _answered(self, answer: ChangeMade | ChangeDeclined | DatabaseError) -> None:
+        if isinstance(answer, DatabaseError):
+            if answer.sqlstate != "40003":
+                self._answer = DECLINED
+            self.give_up()
+            self.wake(answer)
+        else:
+            self._answer = answer
+            self.wake()
+
+    def give_up(self) -> None:
+        """The call goes on, but must no longer use the session's context."""
+        self._is_given_up = True
+
+    # ---- after it --------------------------------------------------------------------------------
+
+    def try_finish(self) -> Outcome | None:
+        """End the transaction of a change that was made."""
+        answer = self._answer
+        return run_to_end(self._conclude, answer) if isinstance(answer, ChangeMade) else None
+
+    def _conclude(self, made: ChangeMade) -> Outcome | None:
+        assert self._standing is not None, "it has found its leader"
+        self._standing.succeeded()
+        is_changed, result = bool(made.timestamp), self._returned or made.result
+        self._change.count(self._context.usage, is_changed or result == FILTERED, is_changed)
+        self._session.conclude_alone()
+        rows: list[Row] = []
+        if is_changed:
+            rows = self._route.decode_rows([result]) if result else [()]
+        return changed_one(self._prepared.kind, self._prepared.columns, rows)
+
+    async def finish(self) -> Outcome | None:
+        """Wait for the outcome. A change that was declined runs again, with the table locks that it has."""
+        session, call, standing = self._session, self._call, self._standing
+        assert call is not None, "it was sent"
+        assert standing is not None, "it has found its leader"
+        try:
+            await self._decision(call)
+        except BaseException:
+            if self._answer is not None and session.open_transaction is None:  # no rollback will count it
+                session.instance.telemetry.rolled_back(session.database)
+            raise
+        finally:
+            if call.undecided:
+                commit.keep_tables(session, call)
+        if not isinstance(self._answer, ChangeDeclined):
+            return self.try_finish()
+        # Any DDL declines all changes that wait for a row. As transactions they would make the next ones wait longer.
+        is_routed_again = session.instance.catalog.position != self.position and not self._is_second_try
+        if not is_routed_again:
+            standing.declined(self._answer.reason)
+        try:
+            again = run_or_decline(
+                session.try_run_last if is_routed_again else session.try_run, self._prepared, self._params
+            )
+        except DeclinedError:
+            return None
+        if isinstance(again, RoutedChange):
+            again._is_second_try = True
+        return await again.wait() if isinstance(again, Parked) else again
+
+    async def _decision(self, call: LoneChange) -> None:
+        """Wait for the answer. A cancel counts only if the change was not made, as in `commit.decide`."""
+        cancelled: asyncio.CancelledError | None = None
+        try:
+            await self.answered()
+        except asyncio.CancelledError as error:
+            cancelled = error
+        if cancelled is None:
+            return
+        call.withdraw()
+        await commit.await_decision(self._session.instance, call)
+        if self._answer is None:
+            raise unknown_outcome()
+        if isinstance(self._answer, ChangeDeclined):
+            raise cancelled

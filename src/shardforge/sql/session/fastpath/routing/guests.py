@@ -1,0 +1,162 @@
+"""Runs routed statements for the leaders in this process, and keeps the plans of other processes' sessions.
+
+A plan takes long to make, so the call that brings its text is declined, and the plan is made in the background.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import DeclinedError, run_preemptible
+from shardforge.shard.calls.messages import ChangeDeclined, QueryRows
+from shardforge.shard.leader.local import Draft
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.execute import ExecContext, Executable
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey, add_row
+from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.parse import Statement, parse
+from shardforge.sql.session.fastpath.routing import messages
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange, change_in
+from shardforge.sql.session.fastpath.routing.messages import UNKNOWN_PLAN, AddRow, PlanText, RunPlan
+from shardforge.sql.session.fastpath.routing.stand_ins import ELSEWHERE, GuestCatalog, GuestSettings
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.cache import Recent
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.route import RESULT_BYTES_MAX, Signature
+from shardforge.sql.session.preparing.lookup import Request
+from shardforge.sql.session.preparing.shared_plans import prepare_shared
+from shardforge.sql.session.process import NO_ORIGIN
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
+
+INTERRUPTIBLE = False  # all calls share its state
+
+PLANNING_MAX: Final = 8
+"""So many plans are made at a time. The texts of further ones come again."""
+
+
+class _Guest:
+    """A plan, and the context in which it runs for all its senders."""
+
+    def __init__(self, planner: SessionState, prepared: Prepared, executable: Executable, signature: Signature) -> None:
+        self.executable = executable
+        self.route = prepared.route()
+        self.database_id: int = planner.database_id
+        self._signature = signature
+        self._dependencies = prepared.dependencies
+        self._checked = -1
+        self._settings = GuestSettings(planner.settings)
+        self.context = ExecContext(
+            coordinator=planner.coordinator,
+            eval=EvalContext(
+                settings=self._settings, session=ELSEWHERE, clock=ELSEWHERE, random=planner.instance.random
+            ),
+            work_memory=planner.instance.config.sql.work_memory,
+        )
+        self.context.session = ELSEWHERE
+
+    def suits(self, catalog: CatalogSnapshot | None) -> bool:
+        """Whether the plan is in force in the present catalog, which its context has from now on."""
+        if catalog is None:
+            return False
+        if catalog.version != self._checked:
+            if self._dependencies.broken_by(catalog):
+                return False
+            self._checked = catalog.version
+            self._settings.catalog = self.context.eval.catalog = GuestCatalog(catalog)
+        return True
+
+    def enter(self, request: RunPlan) -> Parameters:
+        """Give the context the values of one execution."""
+        settings, times = self._settings, self.context.eval
+        settings.transaction_us = times.transaction_us = request.transaction_us
+        times.statement_us = request.statement_us
+        settings.extra_float_digits, settings.bytea_output, settings.client_encoding = request.formats
+        return Parameters(self.context, self._signature.decode(request.params))
+
+
+class Guests:
+    """Runs other sessions' statements. Leaders call it under `run_or_decline`, and take an exception for a decline."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._catalog = instance.catalog
+        self._plans: Recent[_Guest] = Recent(instance.plans.size_max)
+        self._planning: set[bytes] = set()
+
+    def change(self, change: bytes | RoutedChange, draft: Draft) -> bytes | ChangeDeclined:
+        """Fill the draft of a lone change, and return the result for its session."""
+        if isinstance(change, RoutedChange):
+            self._check_catalog(change.position, change.position)
+            return change.compute(draft)
+        request = messages.decode(change)
+        self._check_catalog(request.defined, request.position)
+        if isinstance(request, AddRow):
+            add_row(draft, request.vacant, request.writes)
+            return b""
+        guest = self._guest(request)
+        if guest is None:
+            return ChangeDeclined(UNKNOWN_PLAN)
+        one_row = guest.executable.one_row
+        assert isinstance(one_row, ChangeByKey), "no other change has a fingerprint"
+        return change_in(draft, one_row, guest.route, guest.enter(request))
+
+    def query(self, query: bytes) -> QueryRows | ChangeDeclined:
+        """Answer a short query from the newest rows."""
+        request = messages.decode(query)
+        assert isinstance(request, RunPlan), "a query has a plan"
+        self._check_catalog(request.defined, request.position)
+        guest = self._guest(request)
+        if guest is None:
+            return ChangeDeclined(UNKNOWN_PLAN)
+        short, counts = guest.executable.short, guest.context.usage.counts
+        counts.clear()
+        rows = None if short is None else short.try_rows(None, guest.context, guest.enter(request).params)
+        if not isinstance(rows, list):
+            raise DeclinedError
+        used = [(oid, one.scans, one.rows_read) for oid, one in counts.items()]
+        return QueryRows(guest.route.encode_rows(rows, RESULT_BYTES_MAX), used)
+
+    def _check_catalog(self, defined: int, position: int) -> None:
+        """Decline unless the sender has the definitions that go with the newest rows (rule R9)."""
+        catalog = self._catalog
+        if catalog.has_pending_ddl() or not catalog.coordinator.holds_lease():
+            raise DeclinedError
+        if position < catalog.defined or catalog.position < defined:
+            raise DeclinedError
+
+    def _guest(self, request: RunPlan) -> _Guest | None:
+        number: bytes = request.plan
+        guest = self._plans.get(number)
+        if guest is not None and guest.suits(self._catalog.snapshot_of(guest.database_id)):
+            return guest
+        has_room = len(self._planning) < min(PLANNING_MAX, self._instance.plans.size_max)
+        if request.text is not None and has_room and number not in self._planning:
+            self._planning.add(number)
+            _ = self._instance.spawn(self._learn(number, request.text))
+        return None
+
+    async def _learn(self, number: bytes, sent: PlanText) -> None:
+        try:
+            with suppress(DatabaseError, RecursionError):  # it names a temporary table, or DDL has come between
+                await run_preemptible(self._plan, number, sent)
+        finally:
+            self._planning.remove(number)
+
+    def _plan(self, number: bytes, sent: PlanText) -> None:
+        settings = Settings(sent.settings)
+        planner = SessionState(self._instance, 0, settings.user, sent.database, b"", NO_ORIGIN, settings)
+        request = Request(sent.text, sent.types, lifts=sent.lifts)
+        prepared = prepare_shared(planner, request, partial(_parsed, sent.text))
+        executable = prepared.executable
+        signature = None if executable is None else prepared.route().signature()
+        if executable is not None and signature is not None and signature.number == number:
+            self._plans.put(number, _Guest(planner, prepared, executable, signature))
+
+
+def _parsed(text: str) -> Statement:
+    return parse(text)[0]

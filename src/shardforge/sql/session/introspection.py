@@ -1,0 +1,268 @@
+"""A session as its catalog tables see it: the source of pg_stat_activity, pg_settings, pg_locks and similar views."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from typing import Any
+
+from shardforge.config.live import LiveConfig
+from shardforge.scheduler.yielding import wait_here
+from shardforge.sql.catalog.codec import Position
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.large_objects import LargeObject, tables_of
+from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.progress import Progress
+from shardforge.sql.catalog.relations import (
+    Activity,
+    AdvisoryLock,
+    AnalysisMetrics,
+    DatabaseMetrics,
+    RowLock,
+    TableMetrics,
+)
+from shardforge.sql.catalog.replication.positions import (
+    Applied,
+    Receiving,
+    applied_key,
+    decode_applied,
+    subscribed_tables,
+)
+from shardforge.sql.catalog.replication.slots import Sending, Slot, all_slots
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.execute.usage import Counts
+from shardforge.sql.replication.slots import SENDING
+from shardforge.sql.session.cluster.activity import COUNTERS, DOING, PROGRESSING, Counters
+from shardforge.sql.session.cluster.lock_view import LockView
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.resources.large_objects import LargeObjects
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.statistics.renewal import TableActivity
+from shardforge.sql.subscriptions.source import RECEIVING
+from shardforge.sql.virtual.few_relations import FewRelations
+
+
+def _hidden(other: Activity) -> Activity:
+    """A session of another role."""
+    name, query = other.application_name, "<insufficient privilege>"
+    return Activity(other.pid, other.database, other.user, name, None, None, None, query, None, None, None, None)
+
+
+class Introspection:
+    """The `VirtualContext` of one session."""
+
+    def __init__(self, session: SessionState, large_objects: LargeObjects) -> None:
+        self.session = session
+        self._objects = large_objects
+        self._positions: dict[int, Position] = {}
+        self._table_activity: dict[int, TableActivity] | None = None
+        self._large_objects: list[LargeObject] | None = None
+        self._all_counters: list[Counters] = []
+        self._lock_view: LockView | None = None
+        self._snapshot: CatalogSnapshot | None = None
+        self.wanted: tuple[str, frozenset[Any]] | None = None
+
+    def only(self, relations: Iterable[int], column: str, values: frozenset[Any]) -> Introspection:
+        """See `VirtualContext`."""
+        found = copy(self)
+        found._snapshot, found.wanted = FewRelations(self.snapshot, relations), (column, values)
+        return found
+
+    @property
+    def snapshot(self) -> CatalogSnapshot:
+        """The catalog that the statement is bound to: one for all rows, though others run between two of them."""
+        if self._snapshot is None:
+            self._snapshot = self.session.catalog
+        return self._snapshot
+
+    @property
+    def settings(self) -> Settings:
+        """The session's parameters."""
+        return self.session.settings
+
+    @property
+    def search_path(self) -> tuple[str, ...]:
+        """Where names are looked up."""
+        return self.session.search_path
+
+    @property
+    def access(self) -> Access | None:
+        """The limits of the user."""
+        return self.session.access
+
+    @property
+    def statement_us(self) -> int:
+        """The statement's time, in microseconds since 2000."""
+        return self.session.statement_us - UNIX_EPOCH_TO_2000_US
+
+    def activity(self) -> Iterator[Activity]:
+        """Every session of the cluster."""
+        processes = wait_here(DOING.ask_all(self.session.instance, self.session.process_id))
+        waits: dict[int | None, str] = {txn: kind for doing in processes for txn, kind in doing.waits.items()}
+        for doing in processes:
+            for other, txn in doing.sessions:
+                watched = self.session.may_watch(other.user)
+                yield other._replace(awaited_lock=waits.get(txn)) if watched else _hidden(other)
+
+    def progress(self) -> Iterator[tuple[int, Progress]]:
+        """How far long statements are, of sessions that the user may watch."""
+        for process in wait_here(PROGRESSING.ask_all(self.session.instance, None)):
+            found: list[tuple[int, str, Progress]] = [*process.copies, *process.builds]
+            yield from ((pid, progress) for pid, user, progress in found if self.session.may_watch(user))
+
+    def slots(self) -> list[Slot]:
+        """The replication slots of all databases."""
+        return wait_here(all_slots(self.session.coordinator))
+
+    def age_us(self, timestamp: int) -> int:
+        """How old a timestamp is."""
+        return self.session.coordinator.oracle.age_us(timestamp)
+
+    def sending(self) -> list[Sending]:
+        """The slots that sessions have."""
+        return [one for process in wait_here(SENDING.ask_all(self.session.instance, None)) for one in process]
+
+    def receiving(self) -> list[Receiving]:
+        """The workers of subscriptions."""
+        return [one for process in wait_here(RECEIVING.ask_all(self.session.instance, None)) for one in process]
+
+    def applied(self, subscription: int) -> Applied:
+        """The durable state of a subscription."""
+        return decode_applied(wait_here(self.session.coordinator.read_latest(applied_key(subscription))))
+
+    def subscribed(self, subscription: int) -> dict[int, int | None]:
+        """Where each table of a subscription was copied."""
+        return wait_here(subscribed_tables(self.session.coordinator, subscription))
+
+    @property
+    def live(self) -> LiveConfig:
+        """The node's configuration."""
+        return self.session.instance.live
+
+    def _locks(self) -> LockView:
+        if self._lock_view is None:
+            self._lock_view = LockView(self.session.instance)
+        return self._lock_view
+
+    def table_locks(self) -> Iterable[tuple[int, int, int, bool]]:
+        """(pid, table oid, mode, granted) of every table lock and waiter."""
+        return self._locks().tables()
+
+    def row_locks(self) -> Iterator[RowLock]:
+        """Every row lock and waiter."""
+        return self._locks().rows(self.snapshot)
+
+    def advisory_locks(self) -> Iterator[AdvisoryLock]:
+        """Every advisory lock and waiter."""
+        return self._locks().advisory()
+
+    @property
+    def started_us(self) -> int:
+        """When the node started, in microseconds since 2000."""
+        return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
+
+    def _counters(self) -> list[Counters]:
+        """The counters of all processes, which are asked once for a statement."""
+        if not self._all_counters:
+            self._all_counters += wait_here(COUNTERS.ask_all(self.session.instance, None))
+        return self._all_counters
+
+    def _counts(self, *oids: int) -> list[int]:
+        """The counters of tables or indexes, added up over them and over all nodes; see `Counts.values`."""
+        found = [one.relations[oid] for one in self._counters() for oid in oids if oid in one.relations]
+        return [sum(column) for column in zip(Counts().values(), *found, strict=True)]
+
+    def database_metrics(self, name: str) -> DatabaseMetrics:
+        """The usage counters of a database."""
+        instance = self.session.instance
+        tables = [table.id for table in instance.catalog.current(name).tables()]
+        used = [index.id for table in instance.catalog.current(name).tables() for index in table.indexes]
+        _, _, inserted, updated, deleted = self._counts(*tables)
+        return DatabaseMetrics(
+            sum(one.committed.get(name, 0) for one in self._counters()),
+            sum(one.rolled_back.get(name, 0) for one in self._counters()),
+            self._counts(*tables, *used)[1],
+            inserted,
+            updated,
+            deleted,
+        )
+
+    def table_metrics(self, table: Table) -> TableMetrics:
+        """The usage counters of a table, and how many rows it has."""
+        scans, rows_read, inserted, updated, deleted = self._counts(table.id)
+        live, dead = self.session.instance.sizes(self.snapshot).rows(table)
+        return TableMetrics(scans, rows_read, inserted, updated, deleted, live, dead)
+
+    def analysis_metrics(self, table: Table) -> AnalysisMetrics:
+        """When a table was sampled, and how much it has changed since."""
+        renewer, stored = self.session.instance.renewer, self.snapshot.statistics_of(table)
+        if self._table_activity is None:
+            self._table_activity = {} if renewer is None else wait_here(renewer.activity())
+        tally = self._table_activity.get(storage_number(table), TableActivity())
+        analyzed_us, autoanalyzed_us = (0, 0) if stored is None else (stored.analyzed_us, stored.autoanalyzed_us)
+        asked, unasked = (
+            time - UNIX_EPOCH_TO_2000_US if time else None
+            for time in (analyzed_us, max(autoanalyzed_us, tally.autoanalyzed_us))
+        )
+        return AnalysisMetrics(tally.changes, tally.analyses, tally.autoanalyses, asked, unasked)
+
+    def index_scans(self, index: Index) -> tuple[int, int]:
+        """How often an index was used, and how many rows it found."""
+        scans, rows_read, *_ = self._counts(index.id)
+        return scans, rows_read
+
+    def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
+        """Where these sequences are."""
+        positions = self._positions
+
+        async def read() -> None:
+            for sequence in sequences:
+                positions[sequence.id] = await self.session.instance.catalog.sequences.position(sequence)
+
+        if not all(sequence.id in positions for sequence in sequences):
+            wait_here(read())
+        return [positions[sequence.id] for sequence in sequences]
+
+    def large_objects(self) -> list[LargeObject]:
+        """The large objects of the database."""
+        session = self.session
+
+        async def read() -> None:
+            found: list[LargeObject] = []
+            store = await self._objects.store(TableLockMode.ACCESS_SHARE)
+            async for some in store.all(session.transaction()):
+                found += some
+            self._large_objects = found
+
+        if self._large_objects is None and tables_of(self.snapshot) is not None:
+            wait_here(read())
+        return self._large_objects or []
+
+    def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], tuple[int, ...] | None, bool]]:
+        """(name, text, prepare time, parameter type oids, result type oids, made by SQL) of the named ones."""
+        for name, prepared in self.session.prepared.items():
+            if name:
+                yield (
+                    name,
+                    prepared.text,
+                    self.statement_us,
+                    prepared.described_types,
+                    None if prepared.columns is None else tuple(column.type for column in prepared.columns),
+                    prepared.by_sql,
+                )
+
+    def cursors(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
+        """(name, text, holdable, binary, scrollable, creation time)."""
+        for cursor in self.session.cursors.values():
+            yield (
+                cursor.name,
+                cursor.statement,
+                cursor.hold,
+                cursor.binary,
+                cursor.scroll,
+                self.statement_us,
+            )

@@ -1,0 +1,107 @@
+"""The keys of a statement in the plan cache, and the search for its plan. Storing and finding use the same keys."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.scheduler.yielding import takes_long
+from shardforge.sql.parse.constants import lift, trimmed
+from shardforge.sql.parse.list_lengths import Lifted, gathered, gathered_parameters, padded
+from shardforge.sql.parse.literal_rows import is_long_change, marked
+from shardforge.sql.parse.statements import LONG_TEXT, Statement
+from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing import values_plans
+from shardforge.sql.session.state import SessionState
+
+_CURSOR_NAME: Final = re.compile(r'\Adeclare\s+(?:"[^"]*"|\w+)(?=\s)', re.IGNORECASE | re.ASCII)
+"""Drivers give each cursor a new name."""
+
+
+class Request:
+    """A statement whose plan is wanted."""
+
+    def __init__(self, text: str, types: tuple[int, ...], part: str = "", *, lifts: bool = True) -> None:
+        self.text = text
+        self.types = types
+        """Of its parameters, as the client has declared them."""
+        self.part = part
+        """See `Prepared.part`."""
+        self.lifts = lifts and not types
+        """Whether its literals may become parameters."""
+        self.gathers = lifts and not part
+        """Whether its lists may change their lengths. The tree of a part cannot be made from another text."""
+
+    def _significant(self) -> str:
+        text = trimmed(self.text)
+        return _CURSOR_NAME.sub("DECLARE", text) if self.part else text
+
+    def text_key(self, scope: object) -> tuple[object, ...]:
+        """The key of a plan that has the statement's own literals."""
+        return self._significant(), self.types, self.part, scope
+
+    def lifted(self, session: SessionState, scope: object) -> Lifted | None:
+        """Its template and values, if it may share a plan with other values."""
+        text = self._significant()
+        if self.gathers and "$1" in text:
+            listed = gathered_parameters(text, self.types)
+            if listed is not None:
+                return None if self._is_refused(session, listed, scope) else listed
+        found = lift(text) if self.lifts else None
+        if found is None:
+            return None
+        lifted = gathered(found[0], found[1]) if self.gathers else Lifted(found[0], found[1])
+        if lifted.lists and self._is_refused(session, lifted, scope):
+            template, values = padded(found[0], found[1])
+            return Lifted(template, values)
+        return lifted
+
+    def _is_refused(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
+        form = session.instance.plans.forms.get(self.template_key(lifted, scope))
+        return form is not None and form.kept is None and session.holds(form.dependencies)
+
+    def template_key(self, lifted: Lifted, scope: object) -> tuple[object, ...]:
+        """The key of its template's form."""
+        return lifted.template, tuple([place for place, _ in lifted.lists]), lifted.types, self.part, scope
+
+
+def find(session: SessionState, request: Request) -> Prepared | None:
+    """The statement with a plan from the cache, if one suits the session's catalog."""
+    found = _find(session, request) if len(request.text) <= SHARED_TEXT_MAX else None
+    if found is not None:
+        session.instance.telemetry.plan_cache_hits_total += 1
+    return found
+
+
+def _find(session: SessionState, request: Request) -> Prepared | None:
+    cache, text = session.instance.plans, request.text
+    if len(text) <= COMMAND_TEXT_MAX:
+        command = cache.commands.get((text, request.types, session.database))
+        if command is not None:
+            return command
+    names = session.names()
+    found = None if names.shared is None else _find_in(session, request, names.shared.scope)
+    return found or _find_in(session, request, names.scope)
+
+
+def _find_in(session: SessionState, request: Request, scope: object) -> Prepared | None:
+    cache, text = session.instance.plans, request.text
+    known = cache.plans.get(request.text_key(scope))
+    if known is not None and session.is_fresh(known):
+        # Comments often name the request that a statement serves, and monitoring must not show another one's.
+        return known if known.text in text else known.for_statement(Statement(known.node, text), None)
+    if request.lifts and is_long_change(text):
+        if len(text) > LONG_TEXT:
+            takes_long()  # or its first rows would be read twice
+        short = marked(text)
+        if short is not None:
+            return values_plans.find(session, text, short, scope)
+    lifted = request.lifted(session, scope)
+    if lifted is None:
+        return None
+    form = cache.forms.get(request.template_key(lifted, scope))
+    plan = None if form is None else form.plan_for(lifted)
+    if plan is None or not session.is_fresh(plan.prepared):
+        return None
+    return plan.with_values(text, request.types, lifted, session.settings)

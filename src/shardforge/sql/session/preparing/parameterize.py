@@ -1,0 +1,231 @@
+"""Plans shared by statements that differ only in their literals.
+
+    template -> Form -> (values of the literals that stay in the text) -> TemplatePlan, run with the other values
+
+The first statement of a template is bound twice: as it is, and with its literals as parameters of the types that
+PostgreSQL gives them (strings: none yet). The second tree is planned and kept only when putting the values in gives the
+first; what cannot be a parameter (ordinals, type modifiers, names of sequences) is part of the key instead.
+Binding a parameter never sees its value, so what the comparison proves for one value holds for all that the type's
+input function takes; for any other value the statement is prepared from its own text, and that reports the error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
+
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
+from shardforge.sql.bind.expressions.casts import depends_on_now
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.parse import Node, Statement, Value, kinds, literals, parse
+from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING, filled
+from shardforge.sql.parse.list_lengths import Lifted
+from shardforge.sql.plan.constants import constant_calls
+from shardforge.sql.plan.paths.indexed import needed_literals
+from shardforge.sql.session.commands.rules import rules_for
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
+from shardforge.sql.session.preparing.list_parameters import counted_from_end, with_arrays
+from shardforge.sql.session.preparing.literal_nodes import LiteralNodes
+from shardforge.sql.session.preparing.statements import UNKNOWN_TYPES, planned
+from shardforge.sql.session.preparing.tree_equality import compare, folded
+from shardforge.sql.types import oids
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.preparing.lookup import Request
+    from shardforge.sql.session.preparing.recording import RecordingCatalog
+    from shardforge.sql.session.settings.values import Settings
+    from shardforge.sql.session.state import SessionState
+
+_TYPES: Final[Mapping[str, int | None]] = {
+    INT4: oids.INT4,
+    INT8: oids.INT8,
+    NUMERIC: oids.NUMERIC,
+    STRING: None,
+}
+_ROUNDS_MAX: Final = 5
+"""Attempts at finding out which literals have to stay in the text."""
+
+
+def prepare(
+    session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
+) -> Prepared | None:
+    """A planned statement with parameters for its literals, and cached so; None when they must stay in its text."""
+    scope = catalog.dependencies.scope
+    lifted = request.lifted(session, scope)
+    if lifted is None or rules_for(catalog, statement.node, path, replica=session.settings.replica) is not None:
+        return None
+    plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
+    if plan is None and lifted.lists and (lifted := request.lifted(session, scope)) and not lifted.lists:  # padded
+        plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
+    if plan is None or lifted is None:
+        return None
+    return plan.with_values(statement.text, request.types, lifted, session.settings)
+
+
+def _shared_plan(session: SessionState, request: Request, attempt: Parameterization) -> TemplatePlan | None:
+    lifted, dependencies, forms = attempt.lifted, attempt.catalog.dependencies, session.instance.plans.forms
+    key = request.template_key(lifted, dependencies.scope)
+    form = forms.get(key)
+    if form is not None and form.kept is None and session.holds(form.dependencies):
+        return None
+    plan = None if form is None else form.plan_for(lifted)
+    if plan is not None and session.is_fresh(plan.prepared):
+        return plan
+    try:
+        if lifted.types is not None:
+            found = replace(attempt, statement=parse(lifted.template)[0]).plan_of_parameters(lifted.types)
+        elif lifted.lists or (request.gathers and len(literals(attempt.statement.text)) != len(lifted.values)):
+            found = replace(attempt, statement=parse(filled(lifted.template, lifted.values))[0]).plan()
+        else:
+            found = attempt.plan()
+    except (QueryError, RecursionError, _DependsOnNowError):
+        return None  # that says nothing of other values, and the statement's own text gives an error its position
+    if found is None:
+        forms.put(key, Form(None, dependencies))
+        return None
+    (new, plan), form = found, forms.get(key)
+    if form is None or (form.kept, form.limits) != (new.kept, new.limits):
+        form = new
+        forms.put(key, form)
+    plan.prepared.part = request.part
+    form.add(lifted, plan)
+    return plan
+
+
+@dataclass(frozen=True, slots=True)
+class Parameterization:
+    """One attempt at turning the literals of a statement into parameters."""
+
+    statement: Statement
+    lifted: Lifted
+    catalog: RecordingCatalog
+    settings: Settings
+    search_path: tuple[str, ...]
+
+    @property
+    def values(self) -> tuple[Value, ...]:
+        """The literals of the statement."""
+        return self.lifted.values
+
+    def _environment(self, types: list[int | None], kept: set[int] | None) -> BindEnvironment:
+        return BindEnvironment(
+            catalog=self.catalog,
+            search_path=self.search_path,
+            settings=self.settings,
+            parameter_types=types,
+            text=self.statement.text,
+            kept_literals=kept,
+        )
+
+    def plan_of_parameters(self, types: tuple[int, ...]) -> tuple[Form, TemplatePlan] | None:
+        """As `plan`, for a statement that has parameters of these types already. Its literals all stay."""
+        if any(oid in DOMAIN_OIDS for oid in types):
+            return None
+        environment = self._environment([None if oid in UNKNOWN_TYPES else oid for oid in types], None)
+        bound = with_arrays(bind_statement(self.statement.node, environment), self.lifted)
+        # ON CONFLICT keeps parameters where no walk finds them.
+        if bound is None or environment.parameter_domains or walk.has(bound, tree.Insert):
+            return None
+        prepared = planned(self.statement, counted_from_end(bound, len(types)), environment)
+        if prepared.executable is None or prepared.executable.plan.failure is not None:
+            return None
+        return Form((), self.catalog.dependencies), TemplatePlan(prepared, ())
+
+    def plan(self) -> tuple[Form, TemplatePlan] | None:
+        """A form that tells which literals stay, and the plan for any values of the others. Raises as binding does."""
+        exact: tree.BoundStatement | None = None
+        nodes = LiteralNodes(literals(self.statement.text), self.values)
+        kept: set[int] = set()
+        for _ in range(_ROUNDS_MAX):
+            node, negative = nodes.lift(self.statement.node, kept)
+            kept |= set(range(len(self.values))) - negative.keys()
+            if len(kept) == len(self.values):
+                return None
+            exact = exact or bind_statement(self.statement.node, self._environment([], None))
+            environment = self._environment(self._declared(kept), set())
+            try:
+                bound = bind_statement(node, environment)
+            except DatabaseError:
+                return None
+            wrong = (environment.kept_literals or set()) | needed_literals(bound)
+            if wrong:
+                kept |= wrong
+                continue
+            conversions = self._conversions(environment, negative)
+            found = compare(exact, bound, self._parameters(conversions))
+            if not found.equal:
+                return None
+            if not found.different:
+                derived = {id(call): call for call in constant_calls(bound)} | found.conversions
+                counts = {index: int(self.values[index]) for index in sorted(nodes.limits)}
+                limits = {index: count for index, count in counts.items() if index not in kept or count < LIMIT_MIN}
+                form = Form(tuple(sorted(kept - limits.keys())), self.catalog.dependencies, tuple(limits))
+                plan = self._plan(bound, environment, conversions, tuple(derived.values()), limits)
+                return None if plan is None else (form, plan)
+            kept |= found.different
+        return None
+
+    def _declared(self, kept: set[int]) -> list[int | None]:
+        declared = [_TYPES[kind] for kind in kinds(self.lifted.template)]
+        return [oids.TEXT if index in kept and known is None else known for index, known in enumerate(declared)]
+
+    def _conversions(self, environment: BindEnvironment, negative: Mapping[int, bool]) -> tuple[Conversion, ...]:
+        found = []
+        for index, minus in sorted(negative.items()):
+            target = environment.parameter_types[index] or oids.TEXT
+            value = self.values[index]
+            if isinstance(value, str):
+                if depends_on_now(target, value):
+                    raise _DependsOnNowError
+                found.append(Conversion(index, target, minus))
+            elif minus:
+                found.append(Conversion(index, 0, minus))
+        return tuple(found)
+
+    def _parameters(self, conversions: tuple[Conversion, ...]) -> list[Any]:
+        made: list[Any] = list(self.values)
+        for conversion in conversions:
+            made[conversion.index] = conversion.apply(made[conversion.index], self.settings)
+        return made
+
+    def _plan(
+        self,
+        bound: tree.BoundStatement,
+        environment: BindEnvironment,
+        conversions: tuple[Conversion, ...],
+        derived: tuple[tree.Expression, ...],
+        limits: Mapping[int, int],
+    ) -> TemplatePlan | None:
+        if walk.is_volatile(bound) and walk.has(bound, *_MATCHING):
+            return None
+        without_tree: Node = {next(iter(self.statement.node)): {}}
+        listed = {place + offset for place, _ in self.lifted.lists for offset in (0, 1)}
+        if listed:
+            derived = tuple([one for one in derived if listed.isdisjoint(_parameters_in(one))])
+        general = with_arrays(folded(bound, derived, len(self.values), limits), self.lifted)
+        if general is None:
+            return None
+        try:
+            prepared = planned(Statement(without_tree, ""), general, environment)
+            functions = tuple([compile_expression(expression, {}) for expression in derived])
+        except DatabaseError:
+            return None
+        if prepared.executable is None or prepared.executable.plan.failure is not None:
+            return None
+        return TemplatePlan(prepared, conversions, functions)
+
+
+def _parameters_in(expression: tree.Expression) -> list[int]:
+    return [node.index for node in walk.nodes(expression) if isinstance(node, tree.Param)]
+
+
+_MATCHING = (tree.Sort, tree.Aggregate, tree.Distinct, tree.Window)
+"""Nodes whose binding takes equal expressions for one; that shows when they are volatile."""
+
+
+class _DependsOnNowError(Exception):
+    """A literal such as 'today' is no constant, unlike others at the same place."""

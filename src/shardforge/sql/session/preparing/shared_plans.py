@@ -1,0 +1,204 @@
+"""Makes the plans that the cache lacks, stores those that can be shared, and counts why each was needed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
+
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.scheduler.waiting import Signal
+from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
+from shardforge.sql.bind.environment import BindEnvironment, Variables
+from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import Statement, checked
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing import parameterize, values_plans
+from shardforge.sql.session.preparing.lookup import Request, find
+from shardforge.sql.session.preparing.recording import RecordingCatalog
+from shardforge.sql.session.preparing.statements import carried_query, is_planned, prepare_statement
+from shardforge.sql.session.settings.names import Names
+from shardforge.sql.session.state import SessionState
+
+T = TypeVar("T")
+
+_UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
+"""A schema, column, object, function or table does not exist."""
+_COMMANDS: Final = frozenset({"transactionstmt", "variablesetstmt", "discardstmt", "unlistenstmt", "closeportalstmt"})
+"""Drivers and pools send these again and again, and nothing in them is bound."""
+
+
+def prepare_sent(session: SessionState, request: Request, statement: Statement) -> Prepared:
+    """A client's statement that `find` has not found, ready to run."""
+    try:
+        return _prepare_missing(session, request, checked(statement))
+    except QueryError as error:
+        if session.stale is not None and error.sqlstate in _UNDEFINED:
+            session.stale.check_names()
+        if not session.instance.catalog.has_pending_ddl():
+            raise
+    takes_long()
+    wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition at another node
+    return _prepare_missing(session, request, checked(statement))
+
+
+def prepare_shared(session: SessionState, request: Request, parsed: Callable[[], Statement]) -> Prepared:
+    """A statement that another one runs, or whose plan is outdated."""
+    found = find(session, request) or _prepare_missing(session, request, parsed())
+    # The text of a part is that of the whole, so its tree could not be made again.
+    return found.for_statement(parsed(), found.constants) if found.part else found
+
+
+def prepare_unshared(
+    session: SessionState,
+    statement: Statement,
+    types: Sequence[int],
+    catalog: CatalogSnapshot,
+    columns: tuple[OutputColumn, ...] | None,
+    variables: Variables | None,
+) -> Prepared:
+    """A statement that does not go into the cache."""
+
+    def make(recording: RecordingCatalog, path: tuple[str, ...]) -> Prepared:
+        recording.dependencies.complete = is_planned(statement.node)  # a command's columns were not recorded
+        return prepare_statement(statement, types, recording, session.settings, path, columns, variables)
+
+    prepared = _counted(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
+    query = carried_query(statement.node)
+    if query is not None and "$" in statement.text and "ExecuteStmt" not in query:
+        part = "query" if prepared.kind == "declarecursorstmt" else None
+        carried = session.runner.prepare_part(replace(statement, node=query), types, variables, part=part)
+        prepared.parameter_types, prepared.parameter_domains = carried.parameter_types, carried.parameter_domains
+        prepared.take_miss(carried)
+    return prepared
+
+
+def record(session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
+    """What `bind` makes over the session's catalog, and what it has read there."""
+
+    def make(catalog: RecordingCatalog, path: tuple[str, ...]) -> tuple[T, Dependencies]:
+        return bind(BindEnvironment(catalog=catalog, search_path=path, settings=session.settings)), catalog.dependencies
+
+    return _recorded(session, session.names(), session.catalog, make)
+
+
+def _prepare_missing(session: SessionState, request: Request, statement: Statement) -> Prepared:
+    cache, text = session.instance.plans, request.text
+    if not cache.size_max or len(text) > SHARED_TEXT_MAX or not is_planned(statement.node):
+        prepared = session.runner.prepare_parsed(statement, request.types)
+        if prepared.kind in _COMMANDS and len(text) <= COMMAND_TEXT_MAX:
+            cache.commands.put((text, request.types, session.database), prepared)
+        return prepared
+    names = session.names()
+    if request.lifts and statement.marked:
+        for seen in filter(None, (names.shared, names)):
+            if known := values_plans.find(session, statement.text, statement.marked, seen.scope):
+                session.instance.telemetry.plan_cache_hits_total += 1
+                return known
+    takes_long()  # a plan that is only tried would be thrown away after one slice
+    if names.shared is not None:
+        with suppress(DatabaseError):  # the statement may name a temporary table
+            prepared = _plan_once(session, request, statement, shared=True)
+            if session.is_fresh(prepared):
+                return prepared
+    return _plan_once(session, request, statement, shared=False)
+
+
+def _plan_once(session: SessionState, request: Request, statement: Statement, *, shared: bool) -> Prepared:
+    """Make the plan, or wait for whoever is making it. `shared`: as if the session had no temporary schema."""
+
+    def names() -> Names:
+        own = session.names()
+        return (own.shared or own) if shared else own
+
+    cache = session.instance.plans
+    key, reason = _miss(session, request, statement, names().scope)
+    if key in cache.under_way and may_wait():
+        wait_here(cache.under_way[key].wait())
+        if known := find(session, request):
+            return known
+    made = cache.under_way[key] = Signal()
+    try:
+        return _counted(
+            session, names(), session.catalog, reason, partial(_plan_and_store, session, request, statement)
+        )
+    finally:
+        if cache.under_way.get(key) is made:
+            del cache.under_way[key]
+        made.send()
+
+
+def _miss(session: SessionState, request: Request, statement: Statement, scope: object) -> tuple[object, str]:
+    """The key under which the statement's plan is expected, and why the cache has none that suits."""
+    cache = session.instance.plans
+    key = (request.lifts and statement.marked and values_plans.key(statement.marked, scope)) or request.text_key(scope)
+    former: Dependencies | None = None
+    if known := cache.plans.get(key):
+        former = known.dependencies
+    elif statement.marked is None and (lifted := request.lifted(session, scope)):
+        key = request.template_key(lifted, scope)
+        if form := cache.forms.get(key):
+            plan = form.plan_for(lifted)
+            if plan is None:
+                return key, "literals"
+            former = plan.prepared.dependencies
+    if former is not None:
+        return key, former.broken_by(session.catalog) or "literals"
+    return key, "evicted" if cache.plans.has_evicted(key) or cache.forms.has_evicted(key) else "first"
+
+
+def _plan_and_store(
+    session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
+) -> Prepared:
+    prepared = None
+    if statement.marked is None:
+        prepared = parameterize.prepare(session, request, statement, catalog, path)
+    elif request.lifts:
+        prepared = values_plans.prepare(session, statement, statement.marked, catalog, path)
+    if prepared is None:
+        prepared = prepare_statement(statement, request.types, catalog, session.settings, path)
+        prepared.part = request.part
+        session.instance.plans.plans.put(request.text_key(catalog.dependencies.scope), prepared)
+    return prepared
+
+
+def _counted(
+    session: SessionState,
+    names: Names,
+    catalog: CatalogSnapshot,
+    reason: str,
+    make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
+) -> Prepared:
+    """What `make` prepares over a recording of the catalog. A plan is counted under `reason`."""
+    clock = session.instance.clock
+    began_ns = clock.monotonic_ns()
+    prepared = _recorded(session, names, catalog, make)
+    if prepared.has_plan:
+        (prepared.origin or prepared).miss = reason
+        session.instance.telemetry.planned(reason, (clock.monotonic_ns() - began_ns) / 1e9)
+    return prepared
+
+
+def _recorded(
+    session: SessionState,
+    names: Names,
+    catalog: CatalogSnapshot,
+    make: Callable[[RecordingCatalog, tuple[str, ...]], T],
+) -> T:
+    """Call `make` with a recording of the catalog, and the search path."""
+    settings = session.settings
+    recording = RecordingCatalog(catalog, names.scope)
+    # The input functions of some types ask the settings for the catalog, as for '{t}'::regclass[].
+    functions = CatalogFunctions(recording, names.path, settings)
+    functions.access = names.access
+    usual, settings.catalog_now = settings.catalog_now, lambda: functions
+    try:
+        return make(recording, names.path)
+    finally:
+        settings.catalog_now = usual

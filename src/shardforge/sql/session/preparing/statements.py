@@ -1,0 +1,221 @@
+"""Binds and plans a parsed statement."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import LaterFree, free_tree_later
+from shardforge.sql.bind import BindEnvironment, bind_statement, walk
+from shardforge.sql.bind.dml.view_columns import Ruled
+from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.tree import BoundStatement, OutputColumn
+from shardforge.sql.bind.typenames import type_below_domain
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.execute import compile_plan
+from shardforge.sql.parse import Statement, parse
+from shardforge.sql.parse.statements import LONG_TEXT, parse_query
+from shardforge.sql.plan import plan
+from shardforge.sql.session.commands import rules
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
+from shardforge.sql.session.preparing.recording import RecordingCatalog
+from shardforge.sql.session.settings.values import Settings
+
+PLANNABLE = {
+    "SelectStmt": "select",
+    "InsertStmt": "insert",
+    "UpdateStmt": "update",
+    "DeleteStmt": "delete",
+    "MergeStmt": "merge",
+}
+_CARRIERS = {"DeclareCursorStmt", "ExplainStmt", "CreateTableAsStmt"}
+UNKNOWN_TYPES = (0, 705)
+TEXT = 25
+
+
+def kind_of(node: dict[str, Any]) -> str:
+    """The statement's kind: 'select', 'insert', ... or the parser's node name in lower case."""
+    name = next(iter(node))
+    return PLANNABLE.get(name, name.lower())
+
+
+def prepare_statement(
+    statement: Statement,
+    declared_types: Sequence[int],
+    catalog: RecordingCatalog,
+    settings: Settings,
+    search_path: tuple[str, ...],
+    result_columns: tuple[OutputColumn, ...] | None = None,
+    variables: Variables | None = None,
+    inside: frozenset[tuple[int, str]] = frozenset(),
+) -> Prepared:
+    """Bind and plan `statement`; one that is not a query is kept as it is, for the session to carry out.
+
+    `inside`: the rules of which it is an action. `result_columns` describes the rows of a utility statement that has
+    some (SHOW, EXPLAIN, FETCH, EXECUTE).
+    Raises QueryError 42P18 for a parameter whose type nothing tells.
+    """
+    kind = kind_of(statement.node)
+    declared = tuple(declared_types)
+    types, domains = _below_domains(declared, catalog)
+    if not is_planned(statement.node):
+        return Prepared(
+            statement,
+            kind,
+            tuple(types),
+            result_columns,
+            None,
+            catalog.dependencies,
+            declared,
+            variables=variables,
+            parameter_domains=domains,
+        )
+    environment = BindEnvironment(
+        catalog=catalog,
+        search_path=search_path,
+        settings=settings,
+        parameter_types=[None if t in UNKNOWN_TYPES else t for t in types],
+        parameter_domains=domains,
+        text=statement.text,
+        variables=variables,
+    )
+    ruled = rules.rules_for(catalog, statement.node, search_path, replica=settings.replica)
+    if ruled is not None:
+        if statement.marked is not None:  # rules rewrite the parser's own nodes
+            statement = replace(statement, node=parse(statement.text)[0].node, marked=None)
+        return _rewritten(statement, ruled, environment, declared, inside)
+    return planned(statement, bind_statement(statement.node, environment), environment, declared)
+
+
+def _rewritten(
+    statement: Statement,
+    ruled: Ruled,
+    environment: BindEnvironment,
+    declared: tuple[int, ...],
+    inside: frozenset[tuple[int, str]],
+) -> Prepared:
+    """A statement in whose place the session carries out others."""
+    catalog, settings = _recording(environment), environment.settings
+
+    def make(node: dict[str, Any], types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared:
+        return prepare_statement(
+            replace(statement, node=node),
+            types,
+            catalog,
+            settings,
+            tuple(environment.search_path),
+            variables=environment.variables,
+            inside=inside,
+        )
+
+    steps, needs, columns = rules.prepare(ruled, statement.node, environment, make, inside)
+    return Prepared(
+        statement,
+        kind_of(statement.node),
+        tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types),
+        columns,
+        None,
+        catalog.dependencies,
+        declared,
+        variables=environment.variables,
+        needs=needs,
+        parameter_domains=environment.parameter_domains,
+        steps=steps,
+    )
+
+
+def planned(
+    statement: Statement,
+    bound: BoundStatement,
+    environment: BindEnvironment,
+    declared_types: tuple[int, ...] = (),
+) -> Prepared:
+    """A bound statement, ready to run."""
+    catalog = _recording(environment)
+    plan_ = plan(bound, catalog, replica=environment.settings.replica, off=environment.settings.planner_off)
+    types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
+    executable, later_free = compile_plan(plan_, packed=environment.variables is None), None
+    if len(statement.text) > LONG_TEXT:
+        free_tree_later([bound, plan_])
+        later_free = LaterFree(executable)
+    needs, parts = environment.needs.listed(), list(walk.nodes(bound))
+    return Prepared(
+        statement,
+        kind_of(statement.node),
+        types,
+        plan_.columns,
+        executable,
+        catalog.dependencies,
+        declared_types,
+        locks=tables_used(parts, catalog, needs),
+        variables=environment.variables,
+        needs=needs,
+        parameter_domains=environment.parameter_domains,
+        later_free=later_free,
+        reads=reads_rows(bound, parts),
+    )
+
+
+def _recording(environment: BindEnvironment) -> RecordingCatalog:
+    assert isinstance(environment.catalog, RecordingCatalog), "a plan has to know what it depends on"
+    return environment.catalog
+
+
+def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[list[int], dict[int, int]]:
+    """The types that a client has declared, and the domains among them, which stand for the types below."""
+    domains = {n: oid for n, oid in enumerate(declared) if oid in DOMAIN_OIDS}
+    below = [
+        type_below_domain(catalog, oid, "", array=False).oid
+        if n in domains and catalog.domain_by_id(oid & ~1) is not None
+        else oid
+        for n, oid in enumerate(declared)
+    ]
+    return below, domains
+
+
+def is_planned(node: dict[str, Any]) -> bool:
+    """Whether a statement is bound and planned; the session carries out all others itself."""
+    name, inner = next(iter(node.items()))
+    if name == "UpdateStmt":
+        return constraints_to_revalidate(node) is None
+    return name in PLANNABLE and not (name == "SelectStmt" and "intoClause" in inner)
+
+
+def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
+    """A query for the table and oid of each row of `UPDATE pg_constraint SET convalidated = false`; else None."""
+    update = node.get("UpdateStmt")
+    if update is None or update["relation"]["relname"] != "pg_constraint":
+        return None
+    relation, [target, *others] = update["relation"], [item["ResTarget"] for item in update["targetList"]]
+    plain = not others and update.keys() <= {"relation", "targetList", "whereClause"}
+    if not plain or relation.get("schemaname", "pg_catalog") != "pg_catalog" or target["name"] != "convalidated":
+        return None
+    constant = target["val"].get("A_Const", {})
+    if "boolval" not in constant or constant["boolval"].get("boolval"):
+        return None
+    select = parse_query("SELECT conrelid, oid")["SelectStmt"]
+    source = {"fromClause": [{"RangeVar": {**relation, "schemaname": "pg_catalog"}}]}
+    return {"SelectStmt": {**select, **source, **{key: update[key] for key in update.keys() & {"whereClause"}}}}
+
+
+def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
+    """The query of DECLARE, EXPLAIN, CREATE TABLE AS and SELECT INTO, whose parameters are theirs."""
+    name, inner = next(iter(node.items()))
+    if name == "SelectStmt" and "intoClause" in inner:
+        return {name: {key: value for key, value in inner.items() if key != "intoClause"}}
+    query: dict[str, Any] | None = inner.get("query") if name in _CARRIERS else constraints_to_revalidate(node)
+    return query
+
+
+def check_parameter_count(prepared: Prepared, given: int) -> None:
+    """08P01 unless `given` parameters are what the statement takes."""
+    required = len(prepared.parameter_types)
+    if given != required:
+        raise QueryError(
+            f"bind message supplies {given} parameters, but prepared statement requires {required}",
+            "08P01",
+        )

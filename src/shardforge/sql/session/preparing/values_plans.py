@@ -1,0 +1,62 @@
+"""Plans shared by statements that differ only in the rows of their long VALUES.
+
+Such a statement is known by its text without those rows, and by the forms of the cells (`parse.long_values`). Its plan
+takes the cells of each list as one parameter.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.parse import Statement
+from shardforge.sql.parse.literal_rows import Marked
+from shardforge.sql.parse.long_values import LongValues
+from shardforge.sql.session.commands.rules import rules_for
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.statements import planned
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.preparing.recording import RecordingCatalog
+    from shardforge.sql.session.state import SessionState
+
+
+def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
+    """The key of the statement's plan; None if it can share none."""
+    template = marked.template()
+    return None if template is None else (template, scope)
+
+
+def find(session: SessionState, text: str, marked: Marked, scope: object) -> Prepared | None:
+    """The statement by the plan of an earlier one, if there is one and it can read these cells."""
+    known = session.instance.plans.plans.get(key(marked, scope))
+    if known is None or not session.is_fresh(known):
+        return None
+    lists = [found for found in marked.lists.values() if isinstance(found, LongValues)]
+    constants = tuple([reader.read(lists[place].cells, session.settings) for place, reader in known.cell_readers])
+    if None in constants:
+        return None
+    return known.for_statement(Statement(known.node, text), constants)
+
+
+def prepare(
+    session: SessionState, statement: Statement, marked: Marked, catalog: RecordingCatalog, path: tuple[str, ...]
+) -> Prepared | None:
+    """The statement with its cells as parameters, and cached so; None when it cannot be. Raises as binding does."""
+    settings, shared = session.settings, key(marked, catalog.dependencies.scope)
+    if shared is None or rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
+        return None
+    environment = BindEnvironment(
+        catalog=catalog, search_path=path, settings=settings, text=statement.text, cell_readers=[]
+    )
+    bound = bind_statement(statement.node, environment)
+    noted = environment.cell_readers or []
+    constants = tuple([None if found is None else found[1] for found in noted])
+    if None in noted:  # some rows were bound one by one, and are a part of the plan
+        return replace(planned(statement, bound, environment), constants=constants)
+    places = {found.location: place for place, found in enumerate(marked.lists.values())}
+    made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment)
+    made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in noted])
+    session.instance.plans.plans.put(shared, made)
+    return made.for_statement(Statement(made.node, statement.text), constants)

@@ -1,0 +1,167 @@
+"""Sessions that read older data: follower reads, and those of a standby, which is a node without a majority.
+
+Both are read only. On a standby, a session may have a consistency level that accepts no old data. A
+statement takes the newest closed timestamp, together with the catalog of that timestamp and without waiting
+in between; what has allocated one earlier (a REPEATABLE READ transaction, a block with a cursor open) keeps both.
+Invariant: a statement over tables reads at a timestamp with the schema of that timestamp, and none reads strongly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from weakref import WeakSet
+
+from shardforge.errors import ConsensusError, TransactionError
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import Row
+from shardforge.sql.session.settings.values import LEVEL, Settings
+from shardforge.txn.coordinator import Isolation, Transaction
+
+
+class Stream:
+    """The batches of a query, known to be open until they are all taken or given up."""
+
+    def __init__(self, batches: AsyncGenerator[list[Row], None]) -> None:
+        self._batches = batches
+        self.open = True
+
+    def __aiter__(self) -> Stream:
+        return self
+
+    async def __anext__(self) -> list[Row]:
+        try:
+            return await anext(self._batches)
+        except BaseException:
+            self.open = False
+            raise
+
+    async def aclose(self) -> None:
+        """Give up the rest."""
+        self.open = False
+        await self._batches.aclose()
+
+
+class StaleReading:
+    """The stale reads of one session."""
+
+    def __init__(self, instance: Instance, settings: Settings, catalog: Callable[[], CatalogSnapshot]) -> None:
+        self.schema: CatalogSnapshot | None = None
+        """The catalog of a timestamp that the transaction keeps; None: statements are bound to the current one."""
+        self._allocated: CatalogSnapshot | None = None
+        self._streams: WeakSet[Stream] = WeakSet()
+        assert instance.stale_store is not None, "its instance is for stale reads"
+        self._store = instance.stale_store
+        self._instance = instance
+        self._settings = settings
+        self._catalog = catalog
+
+    @property
+    def hint(self) -> str:
+        """The hint for a client that tries to write."""
+        if self._instance.standby:
+            return ""
+        return f"This session reads on a follower. Connect without {LEVEL} to write."
+
+    def _age_us_max(self) -> int | None:
+        if self._settings.show(LEVEL) == "eventual":
+            return None
+        return self._instance.config.replication.max_staleness_ms * 1000
+
+    # ---- statements ------------------------------------------------------------------------------
+
+    def look(self, transaction: Transaction | None) -> None:
+        """A statement comes: the catalog that it is bound to is the newest that can be read."""
+        self._store.wanted()
+        self._store.advance()
+        if transaction is None or not self._keeps(transaction):
+            self.schema = None
+
+    def _keeps(self, transaction: Transaction) -> bool:
+        """Whether the transaction's next statement reads at the same timestamp as its last one."""
+        if not transaction.snapshot:
+            return False
+        repeats = transaction.isolation is not Isolation.READ_COMMITTED
+        return repeats or any(one.open for one in self._streams)
+
+    def check(self, prepared: Prepared) -> None:
+        """Nothing is written; on a standby, tables are read only by those who accept stale reads."""
+        if prepared.kind != "select":
+            detail = "This node cannot reach a majority of the cluster."
+            raise TransactionError(
+                f"cannot execute {prepared.kind.upper()} in a read-only transaction",
+                "25006",
+                detail=detail if self._instance.standby else "",
+                hint=self.hint,
+            )
+        if prepared.locks and self._instance.standby:
+            self._check_standby()
+
+    def check_names(self) -> None:
+        """A name was not found. Raises 57P03 where the session accepts no catalog as old as a standby's."""
+        if self._instance.standby:
+            self._check_standby()
+
+    def _check_standby(self) -> None:
+        level, age_us_max = self._settings.show(LEVEL), self._age_us_max()
+        age_us = self._store.age_us
+        if level == "strong" or (age_us_max is not None and age_us > age_us_max):
+            raise ConsensusError(
+                f"this node cannot reach a majority of the cluster, which a {level} read needs",
+                detail="" if level == "strong" else "What it holds is older than replication.max_staleness_ms.",
+                hint=f"SET {LEVEL} = 'eventual' reads what this node holds, as it was {age_us / 1e6:.1f} seconds ago.",
+            )
+
+    def try_ready(self) -> bool:
+        """Whether a statement of one key may be answered outside a transaction, at the timestamp of this moment."""
+        return not self._instance.standby and self._store.ready(self._age_us_max())
+
+    async def begin_statement(
+        self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]
+    ) -> Prepared:
+        """Allocate what the statement reads at, which is bound again if the catalog of that time is another.
+
+        Raises ConsensusError 57P03 when there is nothing that it accepts.
+        """
+        if not prepared.locks:
+            return prepared
+        if self._keeps(transaction):
+            self.schema = self._allocated
+            return refreshed(prepared)
+        transaction.begin_statement()
+        self.schema = None
+        if not self._instance.standby:  # nothing newer will come, and `check` has looked at the age
+            await self._wait()
+        # Nothing is awaited from here on that has to wait: timestamp and catalog are of one moment.
+        prepared = refreshed(prepared)
+        await transaction.read_timestamp()
+        self._allocated = self._catalog()
+        if transaction.isolation is not Isolation.READ_COMMITTED:
+            self.schema = self._allocated
+        return prepared
+
+    async def _wait(self) -> None:
+        if await self._store.wait_ready(self._age_us_max()):
+            return
+        if not self._store.whole:
+            raise ConsensusError(
+                "this node does not hold all shards any more",
+                hint="Connect again: another node answers.",
+            )
+        raise ConsensusError(
+            "what this node can read is older than replication.max_staleness_ms",
+            detail=f"It is {self._store.age_us / 1e6:.1f} seconds old.",
+            hint=f"SET {LEVEL} = 'eventual' reads it all the same. Connect again to be served by another node.",
+        )
+
+    def stream(self, batches: AsyncGenerator[list[Row], None]) -> Stream:
+        """The batches of the statement that has just begun."""
+        stream = Stream(batches)
+        self._streams.add(stream)
+        return stream
+
+    def ended(self) -> None:
+        """The transaction has ended."""
+        self.schema = self._allocated = None
+        self._streams.clear()

@@ -1,0 +1,278 @@
+"""A session's large objects: the functions lo_*, and the descriptors that they open.
+
+A descriptor lives as long as its transaction, or as what has opened it: ROLLBACK TO closes those that were opened since
+the savepoint. One that only reads sees the object as it was when it was opened.
+Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c, src/backend/storage/large_object/inv_api.c.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import SUPERUSER
+from shardforge.sql.catalog.large_objects import (
+    OIDS_NEEDED,
+    PAGE,
+    LargeObject,
+    LargeObjectTables,
+    missing,
+    new_tables,
+    tables_of,
+)
+from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.snapshot import PG_TOAST, Change
+from shardforge.sql.catalog.stored_rows import write_changes
+from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
+from shardforge.sql.ddl import remove_large_object_comment
+from shardforge.sql.execute.large_objects import LargeObjectStore
+from shardforge.sql.session.ddl.context import SessionDdl
+from shardforge.sql.session.info.privilege_functions import has_large_object_privilege
+from shardforge.sql.session.state import SessionState
+from shardforge.txn.coordinator import Isolation, Transaction
+from shardforge.txn.read_views import ReadView
+
+WRITES: Final = 0x20000
+READS: Final = 0x40000
+"""INV_WRITE and INV_READ, the modes of lo_open."""
+SIZE_MAX: Final = (2**31 - 1) * PAGE
+VALUE_MAX: Final = (1 << 30) - 5
+"""The longest value of type bytea."""
+
+
+@dataclass(slots=True)
+class _Opened:
+    """A descriptor."""
+
+    oid: int
+    writes: bool
+    view: ReadView
+    """One that writes shares the snapshot of each statement."""
+    position: int = 0
+
+
+class LargeObjects:
+    """The large objects as one session works with them."""
+
+    def __init__(self, session: SessionState) -> None:
+        self._session = session
+        self._known: LargeObjectStore | None = None
+        self._next = 0
+        self.opened: dict[int, _Opened] = {}
+
+    # ---- where they are --------------------------------------------------------------------------
+
+    @property
+    def _access(self) -> Access | None:
+        """The limits of the user; None: there are none."""
+        session = self._session
+        return None if session.settings.show("lo_compat_privileges") == "on" else session.access
+
+    async def store(self, mode: TableLockMode) -> LargeObjectStore:
+        """The database's large objects, locked as a statement locks its tables; made when there are none yet."""
+        session = self._session
+        if session.stale is not None:
+            raise unsupported("large objects on a node that only reads old data")
+        while (tables := tables_of(session.catalog)) is None:
+            await self._make_tables()
+        for table in tables:
+            locks = session.instance.catalog.locks
+            if not locks.try_acquire(session.lock_owner, table.id, mode):
+                timeout_ms = session.settings.lock_timeout_ms
+                await locks.acquire(session.lock_owner, table.id, mode, timeout_ms=timeout_ms, name=table.name)
+        if self._known is None or self._known.tables != tables:
+            self._known = LargeObjectStore(tables)
+        return self._known
+
+    async def _make_tables(self) -> None:
+        """Make the two tables in a transaction of their own: they stay, whatever becomes of this one."""
+        session, catalog = self._session, self._session.instance.catalog
+        owner = LockOwner()
+        await catalog.locks.acquire(owner, PG_TOAST, TableLockMode.ACCESS_EXCLUSIVE)
+        try:
+            current = catalog.current(session.database)
+            if tables_of(current) is not None:
+                return  # another session was faster
+            tables: LargeObjectTables = new_tables([await catalog.new_oid() for _ in range(OIDS_NEEDED)])
+            changes = [Change("relation", current.database.id, table.id, table) for table in tables]
+            transaction = session.coordinator.begin(Isolation.READ_COMMITTED)
+            try:
+                await write_changes(transaction, changes)
+            except BaseException:
+                await transaction.rollback()
+                raise
+            await catalog.publisher.commit(transaction, changes)
+        finally:
+            catalog.locks.release_all(owner)
+
+    def _transaction(self) -> Transaction:
+        return self._session.transaction()
+
+    async def _writable(self, oid: int) -> tuple[LargeObjectStore, LargeObject]:
+        """An object that nobody else changes meanwhile. Raises: 42704."""
+        store = await self.store(TableLockMode.ROW_EXCLUSIVE)
+        found = await store.locked(self._transaction(), oid)
+        if found is None:
+            raise missing(oid)
+        return store, found
+
+    # ---- objects ---------------------------------------------------------------------------------
+
+    async def create(self, oid: int) -> int:
+        """Make an empty object, under a new oid for 0. Raises: 23505."""
+        session, transaction = self._session, self._transaction()
+        store = await self.store(TableLockMode.ROW_EXCLUSIVE)
+        wanted = oid or await session.instance.catalog.new_oid()
+        while await store.locked(transaction, wanted) is not None:
+            if oid:
+                raise QueryError(
+                    'duplicate key value violates unique constraint "pg_largeobject_metadata_oid_index"',
+                    "23505",
+                    detail=f"Key (oid)=({oid}) already exists.",
+                    schema="pg_catalog",
+                    table="pg_largeobject_metadata",
+                    constraint="pg_largeobject_metadata_oid_index",
+                )
+            wanted = await session.instance.catalog.new_oid()
+        owner = session.catalog.role_named(session.settings.user)
+        store.put(transaction, LargeObject(wanted, SUPERUSER if owner is None else owner.id))
+        return wanted
+
+    async def unlink(self, oid: int) -> int:
+        """Remove an object. Raises: 42704, 42501."""
+        store, found = await self._writable(oid)
+        found.require_owner(self._access)
+        await store.remove(self._transaction(), oid)
+        await remove_large_object_comment(SessionDdl(self._session), oid)
+        for number in [number for number, opened in self.opened.items() if opened.oid == oid]:
+            await self.close(number)
+        return 1
+
+    async def get(self, oid: int, offset: int = 0, length: int | None = None) -> bytes:
+        """Data of an object. Raises: 42704, 42501, 22023, 54000."""
+        if length is not None and length < 0:
+            raise QueryError("requested length cannot be negative", "22023")
+        store, transaction = await self.store(TableLockMode.ACCESS_SHARE), self._transaction()
+        (await store.find(transaction, oid)).require(self._access, "r")
+        _check_target(offset)
+        size = await store.size(transaction, oid)
+        left = max(size - offset, 0)
+        wanted = left if length is None else min(length, left)
+        if wanted > VALUE_MAX:
+            raise QueryError("large object read request is too large", "54000")
+        return await store.read(transaction, oid, offset, wanted)
+
+    async def put(self, oid: int, offset: int, data: bytes) -> str:
+        """Write data into an object. Raises: 42704, 42501, 22023."""
+        store, found = await self._writable(oid)
+        found.require(self._access, "w")
+        _check_target(offset)
+        await self._write(store, oid, offset, data)
+        return ""
+
+    async def has_privilege(self, role: str | int, oid: int, rights: str) -> bool | None:
+        """Whether a role has one of the rights; None if there is no such object. Raises: 22023, 42704."""
+        session, store = self._session, await self.store(TableLockMode.ACCESS_SHARE)
+        has = has_large_object_privilege(session.catalog, role, await store.get(self._transaction(), oid), rights)
+        return None if has is None else has or session.settings.show("lo_compat_privileges") == "on"
+
+    async def from_bytes(self, oid: int, data: bytes) -> int:
+        """Make an object that holds the data."""
+        made = await self.create(oid)
+        await self._write(await self.store(TableLockMode.ROW_EXCLUSIVE), made, 0, data)
+        return made
+
+    async def _write(self, store: LargeObjectStore, oid: int, offset: int, data: bytes) -> None:
+        if offset + len(data) > SIZE_MAX:
+            raise QueryError(f"invalid large object write request size: {len(data)}", "22023")
+        await store.write(self._transaction(), oid, offset, data)
+
+    # ---- descriptors -----------------------------------------------------------------------------
+
+    async def open(self, oid: int, mode: int) -> int:
+        """A new descriptor. Raises: 22023, 42704, 42501."""
+        if not mode & (WRITES | READS):
+            raise QueryError(f"invalid flags for opening a large object: {mode}", "22023")
+        writes = bool(mode & WRITES)
+        store = await self.store(TableLockMode.ROW_EXCLUSIVE if writes else TableLockMode.ACCESS_SHARE)
+        transaction = self._transaction()
+        found = await store.find(transaction, oid)
+        found.require(self._access, "r")
+        if writes:
+            found.require(self._access, "w")
+        view = ReadView(transaction, None if writes else await transaction.read_timestamp())
+        number = next(number for number in range(len(self.opened) + 1) if number not in self.opened)
+        self.opened[number] = _Opened(oid, writes, view)
+        return number
+
+    def _find(self, number: int, *, writes: bool = False) -> _Opened:
+        found = self.opened.get(number)
+        if found is None:
+            raise QueryError(f"invalid large-object descriptor: {number}", "42704")
+        if writes and not found.writes:
+            raise QueryError(f"large object descriptor {number} was not opened for writing", "55000")
+        return found
+
+    async def close(self, number: int) -> int:
+        """Forget a descriptor. Raises: 42704."""
+        self._find(number)
+        self._forget(number)
+        return 0
+
+    def _forget(self, number: int) -> None:
+        self.opened.pop(number).view.close()
+
+    async def read(self, number: int, length: int) -> bytes:
+        """The next bytes. Raises: 42704."""
+        opened, store = self._find(number), await self.store(TableLockMode.ACCESS_SHARE)
+        with opened.view:
+            data = await store.read(self._transaction(), opened.oid, opened.position, min(length, VALUE_MAX))
+        opened.position += len(data)
+        return data
+
+    async def write(self, number: int, data: bytes) -> int:
+        """Write at the descriptor's place. Raises: 42704, 55000."""
+        opened = self._find(number, writes=True)
+        store, _ = await self._writable(opened.oid)
+        await self._write(store, opened.oid, opened.position, data)
+        opened.position += len(data)
+        return len(data)
+
+    async def seek(self, number: int, offset: int, whence: int) -> int:
+        """Move to a place from the beginning (0), from here (1) or from the end (2). Raises: 42704, 22023."""
+        opened = self._find(number)
+        if whence not in (0, 1, 2):
+            raise QueryError(f"invalid whence setting: {whence}", "22023")
+        if whence == 1:
+            offset += opened.position
+        elif whence == 2:
+            store = await self.store(TableLockMode.ACCESS_SHARE)
+            with opened.view:
+                offset += await store.size(self._transaction(), opened.oid)
+        _check_target(offset)
+        opened.position = offset
+        return offset
+
+    async def tell(self, number: int) -> int:
+        """Where the descriptor is. Raises: 42704."""
+        return self._find(number).position
+
+    async def truncate(self, number: int, length: int) -> int:
+        """Cut or extend the object. Raises: 42704, 55000, 22023."""
+        opened = self._find(number, writes=True)
+        if not 0 <= length <= SIZE_MAX:
+            raise QueryError(f"invalid large object truncation target: {length}", "22023")
+        store, _ = await self._writable(opened.oid)
+        await store.truncate(self._transaction(), opened.oid, length)
+        return 0
+
+    def close_since(self, before: frozenset[int]) -> None:
+        """Close the descriptors that were opened since there were only those of `before`; none: all."""
+        for number in [number for number in self.opened if number not in before]:
+            self._forget(number)
+
+
+def _check_target(offset: int) -> None:
+    if not 0 <= offset <= SIZE_MAX:
+        raise QueryError(f"invalid large object seek target: {offset}", "22023")

@@ -1,0 +1,247 @@
+"""Applies a subscription's stream. Several transactions of the source share one commit here, and none is ever divided.
+
+Gathered changes cannot tell which of them has failed. After an error the worker therefore asks for the same
+transactions again, and applies them *carefully*: each change alone, and each transaction with a commit of its own.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from shardforge.errors import DatabaseError, NetworkError, serialization_failure
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.replication import positions
+from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.replication import pgoutput
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.session import Session
+from shardforge.sql.subscriptions.moves import tables_without_deletes
+from shardforge.sql.subscriptions.source import Name, Source, local_table
+from shardforge.sql.subscriptions.targets import Target, truncate
+
+GATHERED_CHANGES: Final = 5000
+GATHERED_BYTES: Final = 4 << 20
+"""So much is gathered at most. A commit follows at the next end of a transaction."""
+OPEN_SECONDS: Final = 0.25
+"""A commit also follows when the first of its transactions came so long ago."""
+PAUSE_SECONDS: Final = 0.02
+"""After a commit that the stream has not forced, so that a busy source does not cost a commit for each of its own."""
+STATUS_SECONDS: Final = 1.0
+SILENCE_SECONDS: Final = 60.0
+_UNSENT: Final = (
+    'subscription "%s" has stored NULL for large values that the source has not sent, in %d new rows of %s.'
+    " With REPLICA IDENTITY FULL the source sends them"
+)
+
+log = logging.getLogger("shardforge.replication")
+
+
+class Applier:
+    """One connection's stream, from the stored position on."""
+
+    def __init__(
+        self,
+        session: Session,
+        subscription: Subscription,
+        source: Source,
+        copied: Mapping[int, int | None],
+        careful_until: int,
+    ) -> None:
+        """`copied`: where each table of the subscription was copied."""
+        self.transaction = 0
+        """The position of the commit of the last transaction that has begun."""
+        self.failed_at = ""
+        """The table and the key of a change that has failed alone."""
+        self._session, self._subscription, self._source, self._copied = session, subscription, source, copied
+        self._careful_until = careful_until
+        self._clock = session.instance.clock
+        self._state = session.instance.receiving[subscription.id]
+        self._key = positions.applied_key(subscription.id)
+        self._stored = positions.Applied()
+        self._relations: dict[int, pgoutput.Relation] = {}
+        self._targets: dict[int, Target] = {}
+        self._without_deletes: set[Name] = set()
+        self._catalog = session.catalog
+        self._inside = False
+        """Whether a transaction of the source has begun and not ended."""
+        self._ended = 0, 0
+        """The position and the time of the last end of a transaction."""
+        self._opened_ns = self._changes = self._bytes = 0
+        self._flushed = False
+
+    async def run(self) -> None:
+        """Apply until an error. Raises: 08006 when the source ends the stream or falls silent."""
+        session, upstream = self._session, self._source.upstream
+        self._stored = await self._lock_position()  # a commit of the last worker may still be under way
+        await session.commit(midway=True)
+        self._state.applied = self._state.received = self._stored.position
+        self._without_deletes = await tables_without_deletes(self._source, self._subscription)
+        await self._source.start(self._stored.position)
+        while True:
+            due = bool(self._opened_ns) and not self._inside
+            messages = await upstream.receive(0 if due else SILENCE_SECONDS)
+            if messages is None or not (messages or due):
+                raise NetworkError("the publisher has ended the stream, or does not answer", "08006")
+            for message in messages:
+                if message[0] == pgoutput.KEEPALIVE:
+                    await self._keepalive(message)
+                elif not self._gather(message):
+                    await self._take(message)
+            if messages:
+                self._heard(messages[-1])
+            else:
+                await self._commit()
+                await self._clock.sleep(PAUSE_SECONDS)
+
+    def report(self, *, answer: bool = False) -> None:
+        """Tell the source how far all is durable here. It takes a consumer that is silent for lost."""
+        state = self._state
+        self._source.upstream.send(pgoutput.status(state.received, state.applied, self._now_us(), answer=answer))
+
+    def _now_us(self) -> int:
+        return self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
+
+    def _heard(self, message: bytes) -> None:
+        state, alive = self._state, message[0] == pgoutput.KEEPALIVE
+        position, state.sent_us = (pgoutput.read_keepalive if alive else pgoutput.read_data_header)(message)
+        state.received, state.received_us = max(state.received, position), self._now_us()
+        state.at_rest = alive and not self._opened_ns
+
+    async def _keepalive(self, message: bytes) -> None:
+        """Between transactions, all up to its position is applied once those before it are."""
+        position, sent_us = pgoutput.read_keepalive(message)
+        if self._opened_ns:
+            return
+        self._state.applied_us = sent_us
+        if position > self._state.applied:
+            self._state.applied = self._state.received = position
+            self.report()
+        if self._stored.error is not None and self._stored.error.startswith(positions.NO_SOURCE):
+            await self._begin()
+            await self._commit()
+
+    # ---- messages --------------------------------------------------------------------------------
+
+    def _gather(self, message: bytes) -> bool:
+        """Keep a change of a row, if that needs no waiting."""
+        if message[pgoutput.DATA_HEADER] not in pgoutput.OF_ROWS or self.transaction <= self._careful_until:
+            return False
+        if self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES:
+            return False
+        yield_point()
+        change = pgoutput.read_change(message)
+        target = self._target(change.relation)
+        self._changes += 1
+        self._bytes += len(message)
+        return target is None or (not target.fires and target.gather(change))
+
+    async def _take(self, message: bytes) -> None:
+        kind = message[pgoutput.DATA_HEADER]
+        if kind == pgoutput.BEGIN:
+            await self._pause_before(pgoutput.read_begin(message))
+            self.transaction, self._inside = pgoutput.read_begin(message), True
+            if not self._opened_ns:
+                await self._begin()
+        elif kind == pgoutput.COMMIT:
+            self._ended, self._inside = pgoutput.read_commit(message), False
+            old = self._clock.monotonic_ns() - self._opened_ns > OPEN_SECONDS * 1e9
+            if old or self._flushed or self.transaction <= self._careful_until:
+                self._heard(message)
+                await self._commit()
+        elif kind in pgoutput.OF_ROWS:
+            await self._flush()
+            if not self._gather(message):
+                await self._alone(pgoutput.read_change(message))
+        elif kind == pgoutput.RELATION:
+            relation = pgoutput.read_relation(message)
+            if self._relations.get(relation.oid) != relation:
+                await self._flush()
+                self._relations[relation.oid] = relation
+                self._targets.pop(relation.oid, None)
+        elif kind == pgoutput.TRUNCATE:
+            await self._truncate(*pgoutput.read_truncate(message))
+
+    def _target(self, oid: int) -> Target | None:
+        """The table for a change; None if the change is in the table's copy, or is not wanted."""
+        if self.transaction == self._subscription.skip:
+            return None
+        target = self._targets.get(oid)
+        if target is None:
+            relation = self._relations[oid]
+            table = local_table(self._session.catalog, relation.schema, relation.name)
+            if not self._is_news(table):  # the table need not have the columns of before its copy
+                return None
+            skips = (relation.schema, relation.name) in self._without_deletes
+            target = self._targets[oid] = Target(self._session, relation, table, skips_conflicts=skips)
+        return target
+
+    def _is_news(self, table: Table) -> bool:
+        """Whether a table is subscribed, and its copy lacks this transaction. It then lacks all later ones too."""
+        return table.id in self._copied and self.transaction >= (self._copied[table.id] or 0)
+
+    async def _alone(self, change: pgoutput.RowChange) -> None:
+        target = self._target(change.relation)
+        if target is not None:
+            try:
+                await target.alone(change)
+            except DatabaseError:
+                self.failed_at = (
+                    f'table "{target.relation.schema}.{target.relation.name}", key {target.key_text(change)}'
+                )
+                raise
+
+    async def _truncate(self, oids: list[int], restart: bool) -> None:
+        await self._flush()
+        if targets := [target for target in map(self._target, oids) if target is not None]:
+            await truncate(self._session, targets, restart=restart)
+
+    # ---- transactions ----------------------------------------------------------------------------
+
+    async def _pause_before(self, commit: int) -> None:
+        """Wait while a client holds this transaction back. Those before it are committed first."""
+        attempts = self._session.instance.attempts[self._subscription.id]
+        while commit >= attempts.pause_at and self._clock.monotonic_ns() < attempts.pause_ends_ns:
+            if self._opened_ns:
+                await self._commit()
+            attempts.paused_before = commit
+            await self._clock.sleep(PAUSE_SECONDS)
+
+    async def _lock_position(self) -> positions.Applied:
+        self._session.begin_statement("")
+        self._session.begin_block()
+        _, stored = await self._session.transaction().claim(self._key)
+        return positions.decode_applied(stored)
+
+    async def _begin(self) -> None:
+        if (await self._lock_position()).position != self._stored.position:
+            raise serialization_failure("Another worker has applied changes of the subscription.")
+        self._opened_ns = self._clock.monotonic_ns()
+        catalog = self._session.catalog
+        if catalog is not self._catalog:
+            self._catalog = catalog
+            self._targets = {oid: target for oid, target in self._targets.items() if target.is_current(catalog)}
+
+    async def _flush(self) -> None:
+        self._flushed |= self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES
+        self._changes = self._bytes = 0
+        for target in self._targets.values():
+            await target.flush()
+            if target.missed:
+                name, missed, target.missed = self._subscription.name, target.missed, 0
+                log.warning('subscription "%s" has not found %d rows to change in %s', name, missed, target.table.name)
+            if target.unsent:
+                name, unsent, target.unsent = self._subscription.name, target.unsent, 0
+                log.warning(_UNSENT, name, unsent, target.table.name)
+
+    async def _commit(self) -> None:
+        await self._flush()
+        state, applied = self._state, positions.Applied(max(self._ended[0], self._stored.position))
+        self._session.transaction().put(self._key, positions.encode(applied))
+        await self._session.commit(midway=True)
+        self._session.state = "idle"
+        self._stored, self._opened_ns, self._flushed = applied, 0, False
+        state.applied, state.applied_us = max(state.applied, applied.position), self._ended[1] or state.applied_us
+        self.report()

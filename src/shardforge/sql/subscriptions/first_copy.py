@@ -1,0 +1,156 @@
+"""Copies the rows that a subscription's tables have at the source, by COPY and so through the bulk path.
+
+The tables of one round are read side by side, as of one position of the source. Each table's rows are committed with
+that position, and the applier leaves out what came before it. A round that is interrupted keeps its finished tables.
+
+DDL does not respect snapshots: a rewritten table looks empty to an older one, and a name may have passed to another
+table. So a table's rows count only if its definition, once the reading has locked it, is still that of the snapshot.
+Otherwise the round ends, and the next one has a newer snapshot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from functools import partial
+from typing import Final
+
+from shardforge.errors import DatabaseError, NetworkError, serialization_failure
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.replication import positions
+from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.results.outcome import CopyIn, Outcome
+from shardforge.sql.session.session import Session
+from shardforge.sql.subscriptions.source import Copied, Definition, Name, Source, check_columns, local_table
+
+SIDE_BY_SIDE: Final = 2
+SILENCE_SECONDS: Final = 600.0
+"""A row filter may let a scan of the source send nothing for long."""
+
+log = logging.getLogger("shardforge.replication")
+
+
+class Snapshot:
+    """One state of the source: its position, and the definitions that some tables had in it."""
+
+    def __init__(self, exporter: Source, position: int, definitions: dict[Name, Definition]) -> None:
+        self.position = position
+        self._exporter, self._definitions = exporter, definitions
+        self._asking = asyncio.Lock()
+
+    @classmethod
+    async def take(cls, exporter: Source, slot: str, readers: list[Source], names: list[Name]) -> Snapshot:
+        """Let the readers read as of now. The exporter stays outside, and so sees what DDL does later."""
+        # Where the snapshot has no catalog of its own, definitions that are the same before and after it will do.
+        earlier = None if await exporter.has_past_catalogs() else await exporter.definitions(names)
+        position, exported = await exporter.export(slot)
+        for reader in readers:
+            await reader.adopt(exported)
+        await exporter.drop_slot(slot)
+        return cls(exporter, position, await readers[0].definitions(names) if earlier is None else earlier)
+
+    async def is_outdated(self, name: Name) -> bool:
+        """Whether DDL has changed what a name stands for."""
+        async with self._asking:
+            return (await self._exporter.definitions([name])).get(name) != self._definitions.get(name)
+
+
+class FirstCopy:
+    """One round."""
+
+    _snapshot: Snapshot
+
+    def __init__(self, instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> None:
+        self.failed_at = ""
+        """The table whose copy has failed."""
+        self._instance, self._subscription, self._new_session = instance, subscription, new_session
+        self._copying = instance.receiving[subscription.id].copying
+
+    async def run(self, tables: dict[Name, Table]) -> None:
+        """Copy these tables, or some of them. Raises: the first error of any."""
+        connect, waiting = partial(Source.connect, self._instance, self._subscription), list(tables.items())
+        with ExitStack() as open_ones:
+            exporter = open_ones.enter_context(closing(await connect()))
+            readers = [open_ones.enter_context(closing(await connect())) for _ in waiting[:SIDE_BY_SIDE]]
+            slot = f"shardforge_copy_{self._instance.random.getrandbits(63)}"
+            self._snapshot = await Snapshot.take(exporter, slot, readers, list(tables))
+            tasks = [asyncio.create_task(preemptible(self._copy_some(reader, waiting))) for reader in readers]
+            try:
+                await asyncio.gather(*tasks)
+            finally:
+                await cancel_all(tasks)
+
+    async def _copy_some(self, reader: Source, waiting: list[tuple[Name, Table]]) -> None:
+        """A lock at the source ends with its table's copy. DDL that has waited for it may hold up the other reader."""
+        while waiting:
+            (name, table), session = waiting.pop(0), self._new_session()
+            self._copying.append(table.id)
+            try:
+                await followed_by(self._copy(session, reader, name, table), session.close)
+            except DatabaseError:
+                shown = f'table "{".".join(name)}"'
+                if not await self._snapshot.is_outdated(name):
+                    self.failed_at = shown
+                    raise
+                log.info('subscription "%s" takes a newer snapshot, as %s has changed', self._subscription.name, shown)
+                waiting.clear()
+            else:
+                await reader.unlock()
+            finally:
+                self._copying.remove(table.id)
+        reader.close()
+
+    async def _copy(self, session: Session, reader: Source, name: Name, table: Table) -> None:
+        copied = await reader.copied(*name, [column.name for column in table.columns if column.generated])
+        check_columns(session.catalog, table, copied.columns)
+        session.begin_statement(f"COPY {quote_qualified(*name)} FROM STDIN")
+        key = positions.subscribed_key(self._subscription.id, table.id)
+        _, stored = await session.transaction().claim(key)
+        if stored is None or positions.decode_subscribed(stored).copied is not None:
+            return  # it has left the subscription, or the last worker's commit has come through
+        session.transaction().put(key, positions.encode(positions.Subscribed(table.id, self._snapshot.position)))
+        await (self._copy_rows if copied.columns else self._copy_count)(session, reader, name, copied)
+        if local_table(session.catalog, *name).id != table.id:
+            raise serialization_failure("The name has passed to another table here.", cause="DDL")
+        await session.commit(midway=True)
+
+    async def _copy_rows(self, session: Session, reader: Source, name: Name, copied: Copied) -> None:
+        listed = ", ".join(map(quote_identifier, copied.columns))
+        copy = (await _run(session, f"COPY {quote_qualified(*name)} ({listed}) FROM STDIN")).copy_in
+        assert copy is not None, "rows come in"
+        query = f"COPY (SELECT {listed} {copied.clauses}) TO STDOUT"
+        await followed_by(self._pass_on(reader, name, query, copy), copy.close)
+
+    async def _pass_on(self, reader: Source, name: Name, query: str, copy: CopyIn) -> None:
+        await self._read(reader, name, query)
+        while (lines := await reader.upstream.receive(SILENCE_SECONDS)) is not None:
+            if not lines:
+                raise NetworkError("the publisher does not answer", "08006")
+            await copy.feed(b"".join(lines))
+        await copy.finish()
+
+    async def _copy_count(self, session: Session, reader: Source, name: Name, copied: Copied) -> None:
+        """Rows without columns. COPY cannot be told to fill none, so that those of this table get their defaults."""
+        [[count]] = await self._read(reader, name, f"SELECT count(*) {copied.clauses}")
+        text = f"INSERT INTO {quote_qualified(*name)} SELECT FROM generate_series(1, {int(count or 0)})"
+        await session.fetch_all(await _run(session, text))
+
+    async def _read(self, reader: Source, name: Name, query: str) -> list[list[str | None]]:
+        """Begin a query. It has found its tables and locked them when the source answers, and needs only SELECT."""
+        rows = await reader.upstream.rows(query)
+        if await self._snapshot.is_outdated(name):
+            raise serialization_failure("The table has changed at the source.", cause="DDL")
+        return rows
+
+
+async def _run(session: Session, text: str) -> Outcome:
+    prepared = session.prepare(text)
+    assert prepared is not None, "the text has a statement"
+    return await session.run(prepared)

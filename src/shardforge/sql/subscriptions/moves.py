@@ -1,0 +1,50 @@
+"""What the subscription of `shardforge migrate` does besides, because no command runs for most of a move."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import closing
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.sql.catalog.quoting import quote_literal
+from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.replication.moves import DROP_TRIGGERS, INSERTS, MOVE, comparison_slot
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.session import Session
+from shardforge.sql.subscriptions.source import Name, Source
+
+TICK_SECONDS: Final = 60.0
+LOG_BYTES_MAX: Final = 4 << 30
+LOG_SHARE_MAX: Final = 0.25
+"""The slot of the comparison may keep this share of the database's size, or LOG_BYTES_MAX if that is more."""
+
+log = logging.getLogger("shardforge.replication")
+
+
+async def tables_without_deletes(source: Source, subscription: Subscription) -> set[Name]:
+    """A new row of these tables may meet one that the source has deleted. The switch copies such a table again."""
+    query = f"SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = '{INSERTS}'"
+    rows = await source.upstream.rows(query) if subscription.name == MOVE else []
+    return {(str(schema), str(name)) for schema, name in rows}
+
+
+async def limit_comparison(instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> None:
+    """Give the last comparison up before the changes since then fill a disk."""
+    slot, kept = comparison_slot(subscription.slot or ""), "pg_current_wal_lsn() - restart_lsn"
+    too_old = f"""SELECT slot_name FROM pg_replication_slots WHERE slot_name = {quote_literal(slot)} AND CASE
+        WHEN {kept} > {LOG_BYTES_MAX} THEN {kept} > {LOG_SHARE_MAX} * pg_database_size(current_database())
+        ELSE wal_status = 'lost' END"""
+    while True:
+        await instance.clock.sleep(TICK_SECONDS)
+        try:
+            with closing(await Source.connect(instance, subscription)) as source:
+                if await source.upstream.rows(too_old):
+                    await source.drop_slot(slot)
+                    log.warning('slot "%s" kept too much log, and is dropped: run the move before the switch', slot)
+                    session = new_session()
+                    await followed_by(session.execute(DROP_TRIGGERS), session.close)
+        except DatabaseError as error:
+            log.info('slot "%s" could not be looked after: %s', slot, error.message)

@@ -1,0 +1,304 @@
+"""Applies the changes of one published table by SQL, so that its constraints, indexes and partitions work as ever.
+
+Changes are gathered by key, and only each row's net change is made: deletes, then updates, then inserts, each as one
+statement over arrays of texts. What cannot be gathered is applied alone, after all that came before it.
+
+These statements are not the source's, so deferrable constraints are checked only at the commit. Until then two rows may
+have the same deferrable key: it narrows the search for a row, and all the row's values decide.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind.expressions.coercion import element_of
+from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import parse
+from shardforge.sql.replication.pgoutput import DELETE, INSERT, UNCHANGED, Relation, RowChange, Values
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.session import Session
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.subscriptions.lookups import Lookup, key_places, lookups
+from shardforge.sql.subscriptions.source import check_columns
+from shardforge.sql.types.values import Array
+
+Key: TypeAlias = tuple[Any, ...]
+Column: TypeAlias = tuple[str, str]
+"""The name of a column and that of its type, as they stand in a statement."""
+
+_PLACE: Final = (("tableoid", "oid"), ("ctid", "tid"))
+"""The key of a row in a table that has no other."""
+STATEMENTS_MAX: Final = 64
+"""Each combination of unchanged large values has its own UPDATE."""
+
+
+class _Search(NamedTuple):
+    """How a statement finds one row: these columns or expressions have the key, and the conditions hold."""
+
+    columns: list[Column]
+    key: list[Any]
+    conditions: list[str]
+
+
+class Target:
+    """A local table, as long as its definition and the source's stay the same."""
+
+    def __init__(self, session: Session, relation: Relation, table: Table, *, skips_conflicts: bool) -> None:
+        """`skips_conflicts`: a new row whose key is taken is left out. Raises: 55000 if the table lacks columns."""
+        catalog, names = session.catalog, [column.name for column in relation.columns]
+        check_columns(catalog, table, names)
+        self.relation, self.table = relation, table
+        self.name = ("ONLY " if table.partitioning is None else "") + quote_qualified(relation.schema, relation.name)
+        self._parts = list(with_partitions(catalog, table))
+        self.fires = any(t.enabled in "RA" and t.row for one in self._parts for t in one.triggers)
+        """Whether triggers look at the changes, and so must see them in their order."""
+        self.missed = 0
+        """How many rows were to be updated or deleted, and were not there."""
+        self.unsent = 0
+        """How many new rows have come without a large value."""
+        self._session = session
+        self._deferrable = [index.constraint_oid for one in self._parts for index in one.indexes if index.deferrable]
+        own, reader = {one.name: one for one in table.columns if not one.dropped}, Reader(catalog, (), session.settings)
+        self._columns = [(quote_identifier(name), reader.type_name(own[name].type_oid)) for name in names]
+        self._equals = {quote_identifier(name): _equality(reader, own[name].type_oid) for name in names}
+        self._written = [place for place, name in enumerate(names) if own[name].generated is None]
+        self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
+        self._whole = relation.identity == "f"
+        """Whether the source names a row by all its values."""
+        sent = [own[name].id for name in names]
+        if self._whole:  # any key of ours finds the row, and does so quickly
+            self._keys = key_places(table, sent)
+        self._lookups = lookups(reader, table, sent) if self._whole and not self._keys else []
+        self._types: dict[str, str] = {}
+        for text, type_oid, _ in (term for lookup in self._lookups for term in lookup.terms):
+            self._types[text], self._equals[text] = reader.type_name(type_oid), _equality(reader, type_oid)
+        may_conflict = any(one.is_primary_key if one.primary else one.unique or one.exclusion for one in table.indexes)
+        self._on_conflict = " ON CONFLICT DO NOTHING" * (skips_conflicts and may_conflict and not self._deferrable)
+        self._prepared: dict[str, Prepared] = {}
+        self._deletes: dict[Key, None] = {}
+        self._updates: dict[Key, Values] = {}
+        self._inserts: dict[Key | int, Values] = {}
+
+    def is_current(self, catalog: CatalogSnapshot) -> bool:
+        """Whether the table and its partitions are still defined as they were."""
+        return all(catalog.table_by_id(one.id) is one for one in self._parts)
+
+    def key_text(self, change: RowChange) -> str:
+        """The row of a change, for messages."""
+        row, places = change.old or change.new or [], self._keys or self._written
+        values = ("null" if row[place] is None else str(row[place])[:100] for place in places)
+        return f"({', '.join(self._columns[place][0] for place in places)})=({', '.join(values)})"
+
+    def _key(self, row: Values) -> Key:
+        return tuple([row[place] for place in self._keys])
+
+    # ---- gathering -------------------------------------------------------------------------------
+
+    def gather(self, change: RowChange) -> bool:
+        """Keep a change for `flush`. False: it has to be applied `alone`."""
+        kind, _, old, new = change
+        inserts, updates = self._inserts, self._updates
+        if not self._keys:
+            if kind == INSERT and new is not None:
+                inserts[len(inserts)] = new
+            return kind == INSERT
+        key = self._key(old or new or [])
+        if self._whole and old is not None and inserts.get(key, old) != old:
+            return False  # two rows have this key at the source, which the insert's conflict will tell
+        if new is None:
+            if inserts.pop(key, None) is None:
+                updates.pop(key, None)
+                self._deletes[key] = None
+        elif kind == INSERT:
+            if key in inserts or key in updates:
+                return False
+            inserts[key] = new
+        elif (old is not None and self._key(new) != key) or (key in self._deletes and key not in inserts):
+            return False
+        else:
+            kept = inserts if key in inserts else updates
+            if UNCHANGED in new and key in kept:
+                new = [earlier if value is UNCHANGED else value for earlier, value in zip(kept[key], new, strict=True)]
+            kept[key] = new
+        return True
+
+    async def flush(self) -> None:
+        """Apply what is gathered."""
+        deletes, updates, inserts = self._deletes, self._updates, self._inserts
+        self._deletes, self._updates, self._inserts = {}, {}, {}
+        if deletes:
+            await self._delete(list(deletes))
+        alike: dict[tuple[int, ...], list[Key]] = defaultdict(list)
+        others = tuple([place for place in self._written if place not in self._keys])
+        for key, row in updates.items():
+            places = tuple([place for place in others if row[place] is not UNCHANGED]) if UNCHANGED in row else others
+            alike[places].append((*key, *[row[place] for place in places]))
+        for places, rows in alike.items():
+            if places:
+                await self._update(places, rows)
+        if inserts:
+            await self._insert(inserts.values())
+
+    async def alone(self, change: RowChange) -> None:
+        """Apply one change, after `flush`."""
+        kind, _, old, new = change
+        if kind == INSERT:
+            await self._insert([new or []])
+            return
+        if (found := await self._search(old, new)) is None:
+            self.missed += 1
+            return
+        sent = {} if new is None else {place: new[place] for place in self._written if new[place] is not UNCHANGED}
+        casts, count = _parameters([*found.columns, *self._columns_at(list(sent))]), len(found.key)
+        same = " AND ".join(self._same(casts[:count]) + found.conditions)
+        action = f"DELETE FROM {self.name}" if kind == DELETE else f"UPDATE {self.name} SET {_assigned(casts[count:])}"
+        if sent or kind == DELETE:
+            _, changed = await self._execute(f"{action} WHERE {same}", [*found.key, *sent.values()])
+            self.missed += not changed
+
+    # ---- statements ------------------------------------------------------------------------------
+
+    def _columns_at(self, places: Sequence[int]) -> list[Column]:
+        return [self._columns[place] for place in places]
+
+    def _same(self, casts: Sequence[tuple[str, str]]) -> list[str]:
+        return [f"{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
+
+    async def _search(self, old: Values | None, new: Values | None) -> _Search | None:
+        """Single out the row of a change; None if it is not there."""
+        if self._keys:
+            return _Search(self._columns_at(self._keys), list(self._key(old or new or [])), [])
+        if old is None:
+            raise QueryError(f'publisher did not send the replica identity of table "{self.relation.name}"', "55000")
+        found = await self._place_of(old, self._lookups)
+        plain = [lookup for lookup in self._lookups if not lookup.is_computed]
+        # A column's own collation may give an expression another value than the sent text does.
+        return await self._place_of(old, plain) if found is None and plain != self._lookups else found
+
+    async def _narrowed(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
+        """What some indexes know of a row. The planner chooses among them."""
+        values: dict[str, Any] = {}
+        conditions = []
+        for lookup in indexes:
+            if (terms := await self._terms(old, lookup)) is not None:
+                values.update(zip([term.text for term in lookup.terms], terms, strict=True))
+                conditions += [lookup.predicate] if lookup.predicate else []
+                if lookup.is_unique and None not in terms:
+                    break
+        conditions += [f"{text} IS NULL" for text, value in values.items() if value is None]
+        given = [text for text, value in values.items() if value is not None]
+        return _Search([(text, self._types[text]) for text in given], [values[text] for text in given], conditions)
+
+    async def _terms(self, old: Values, lookup: Lookup) -> Sequence[Any] | None:
+        """The texts of a row's terms; None if the index lacks the row."""
+        if not lookup.is_computed:
+            return [old[term.place] for term in lookup.terms if term.place is not None]
+        row = ", ".join(f"{cast} AS {name}" for name, cast in _parameters(self._columns))
+        terms = ", ".join(f"{term.text}::text" for term in lookup.terms)
+        text = f"SELECT {terms} FROM (SELECT {row}) t WHERE {lookup.predicate or 'true'}"
+        rows, _ = await self._execute(text, old)
+        return rows[0] if rows else None
+
+    async def _place_of(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
+        columns, key, conditions = await self._narrowed(old, indexes)
+        casts = _parameters([*columns, *self._columns_at(self._written)])
+        same = self._same(casts[: len(key)]) + conditions
+        # Texts are compared, as some types have no equality.
+        same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
+        text = f"SELECT tableoid::text, ctid::text FROM {self.name} t WHERE {' AND '.join(same) or 'true'} LIMIT 1"
+        rows, _ = await self._execute(text, [*key, *[old[place] for place in self._written]])
+        return _Search([*columns, *_PLACE], [*key, *rows[0]], conditions) if rows else None
+
+    def _joined(self, count: int) -> str:
+        """The end of a statement over arrays, the first of which have the keys."""
+        same = " AND ".join(f"t.{one}" for one in self._same(_casts(self._columns_at(self._keys))))
+        return f"{_arrays(count)} WHERE {same}"
+
+    async def _delete(self, keys: list[Key]) -> None:
+        count = await self._run(f"DELETE FROM {self.name} t USING {self._joined(len(self._keys))}", keys)
+        self.missed += max(len(keys) - count, 0)
+
+    async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
+        """Each row has its key, and then the values of some columns."""
+        casts = _casts(self._columns_at([*self._keys, *places]))
+        text = f"UPDATE {self.name} t SET {_assigned(casts[len(self._keys) :])} FROM {self._joined(len(casts))}"
+        self.missed += max(len(rows) - await self._run(text, rows), 0)
+
+    async def _insert(self, rows: Collection[Values]) -> None:
+        # An update that brings a row into a row filter comes as an insert, without the large values that it has left
+        # alone. PostgreSQL's subscriber stores NULL for them too.
+        if unsent := sum(UNCHANGED in row for row in rows):
+            self.unsent += unsent
+            rows = [[None if value is UNCHANGED else value for value in row] for row in rows]
+        casts = _casts(self._columns_at(self._written))
+        names, values = ", ".join(name for name, _ in casts), ", ".join(cast for _, cast in casts)
+        into = self.name.removeprefix("ONLY ") + (f" ({names})" if casts else "")
+        text = (
+            f"INSERT INTO {into} OVERRIDING SYSTEM VALUE SELECT {values} FROM {_arrays(len(casts))}{self._on_conflict}"
+        )
+        whole = len(casts) == len(self._columns)
+        await self._run(text, rows if whole else [[row[place] for place in self._written] for row in rows])
+
+    async def _run(self, text: str, rows: Collection[Sequence[Any]]) -> int:
+        """Run a statement with an array for each column of the rows, and return how many it has changed."""
+        arrays = [Array(one) for one in zip(*rows, strict=True)] or [Array((None,) * len(rows))]
+        return (await self._execute(text, arrays))[1]
+
+    async def _execute(self, text: str, parameters: Sequence[Any]) -> tuple[list[tuple[Any, ...]], int]:
+        """The rows of a statement, and the number in its tag."""
+        session, prepared = self._session, self._prepared.get(text)
+        if prepared is None or not session.is_fresh(prepared):
+            [statement] = parse(text)
+            for item in statement.node.get("UpdateStmt", {}).get("targetList", []):
+                item["ResTarget"]["overriding"] = True
+            if len(self._prepared) >= STATEMENTS_MAX:
+                self._prepared.clear()
+            prepared = self._prepared[text] = session.prepare_parsed(statement)
+        if self._deferrable:
+            session.context().deferral.set_some(self._deferrable, deferred=True)
+        found, tag = await session.fetch_all(await session.run(prepared, parameters))
+        return found, int(tag.rpartition(" ")[2])
+
+
+async def truncate(session: Session, targets: Sequence[Target], *, restart: bool) -> None:
+    """Empty tables. A partitioned one is named too if all its partitions are, as its foreign keys demand."""
+    catalog, emptied = session.catalog, {target.table.id for target in targets}
+    names = [target.name for target in targets]
+    for table in catalog.tables():
+        leaves = {one.id for one in with_partitions(catalog, table) if one.partitioning is None}
+        if table.partitioning is not None and leaves and leaves <= emptied:
+            names.append(quote_qualified(*catalog.qualified_name(table)))
+    await session.execute(f"TRUNCATE {', '.join(names)}{' RESTART IDENTITY' * restart}")
+
+
+def _equality(reader: Reader, type_oid: int) -> str:
+    """The operator for a type. That of an extension lies outside the worker's search path."""
+    schema = "pg_catalog" if element_of(type_oid) else reader.schema_of(type_oid, 0)
+    return f"OPERATOR({quote_identifier(schema)}.=)"
+
+
+def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
+    """The name of each column, and its value in the row `u` of `_arrays`."""
+    return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
+
+
+def _parameters(columns: Sequence[Column]) -> list[tuple[str, str]]:
+    """The name of each column, and its value as a parameter. The planner then knows that one row is wanted."""
+    return [(name, f"${place + 1}::text::{type_name}") for place, (name, type_name) in enumerate(columns)]
+
+
+def _assigned(casts: Sequence[tuple[str, str]]) -> str:
+    return ", ".join(f"{name} = {cast}" for name, cast in casts)
+
+
+def _arrays(count: int) -> str:
+    """The rows `u` of the parameters. Rows without columns come as one array of NULLs."""
+    count = count or 1
+    arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
+    return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"

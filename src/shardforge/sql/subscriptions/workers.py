@@ -1,0 +1,214 @@
+"""The controller runs a worker for each enabled subscription: it copies new tables, and then applies changes.
+
+A conflict, which is a broken constraint, disables the subscription until somebody has decided. After any other error
+the worker begins again from the stored position, so the loss of either side needs nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import DatabaseError, NetworkError, internal_error
+from shardforge.rpc.retry import Backoff
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.replication import positions
+from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.replication.moves import MOVE
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.replication.pgoutput import lsn_text
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
+from shardforge.sql.session.session import Session
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.subscriptions.applier import STATUS_SECONDS, Applier
+from shardforge.sql.subscriptions.first_copy import FirstCopy
+from shardforge.sql.subscriptions.moves import limit_comparison
+from shardforge.sql.subscriptions.source import Source
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.internal import transact
+
+BACKOFF: Final = Backoff(0.25, 5.0)
+"""The first pause after an error, and the longest."""
+_PASSING: Final = ("08", "40", "53", "55P03", "57")
+"""The errors that have nothing to do with the changes."""
+_SETTINGS: Final = {
+    "session_replication_role": "replica",
+    "search_path": "pg_catalog",
+    "default_transaction_isolation": "read committed",
+    "transaction_isolation": "read committed",
+    "shardforge.columnar": "off",
+}
+
+log = logging.getLogger("shardforge.replication")
+
+
+async def run_subscriptions(instance: Instance) -> None:
+    """At the controller: keep a worker for each enabled subscription, as it is defined now."""
+    changed, catalog = asyncio.Event(), instance.catalog
+    workers: dict[tuple[int, Subscription], asyncio.Task[None]] = {}
+
+    def listen(revision: Revision) -> None:
+        if any(change.kind in ("subscription", "database") for change in revision.changes) or not revision.changes:
+            changed.set()
+
+    catalog.listeners.append(listen)
+    try:
+        while True:
+            changed.clear()
+            wanted = [
+                (database.id, found)
+                for database in catalog.databases()
+                for found in catalog.current(database.name).objects
+                if isinstance(found, Subscription) and found.enabled
+            ]
+            await cancel_all([workers.pop(old) for old in list(workers) if old not in wanted])
+            for one in wanted:
+                if one not in workers:
+                    workers[one] = asyncio.create_task(preemptible(Worker(instance, *one).run()), name="subscription")
+            await changed.wait()
+    finally:
+        catalog.listeners.remove(listen)
+        await cancel_all(list(workers.values()))
+
+
+class Worker:
+    """One definition of one subscription."""
+
+    def __init__(self, instance: Instance, database: int, subscription: Subscription) -> None:
+        self._instance, self._database, self._subscription = instance, database, subscription
+        self._careful_until = 0
+        self._step: FirstCopy | Applier | None = None
+        self._told = ""
+        self._attempts = positions.Attempts(instance.clock.wall_us() - UNIX_EPOCH_TO_2000_US)
+
+    async def run(self) -> None:
+        """Work until this is cancelled."""
+        self._instance.attempts[self._subscription.id] = self._attempts
+        care = partial(limit_comparison, self._instance, self._subscription, self._session)
+        beside = [asyncio.create_task(preemptible(care()))] if self._subscription.name == MOVE else []
+        try:
+            await followed_by(self._attempt_again(), lambda: cancel_all(beside))
+        finally:
+            del self._instance.attempts[self._subscription.id]
+
+    async def _attempt_again(self) -> None:
+        pause = BACKOFF.first
+        while True:
+            state = positions.Receiving(self._subscription.id)
+            failure = await self._attempt(state)
+            self._attempts.applied_us = state.applied_us or self._attempts.applied_us
+            try:
+                if await self._failed(failure):
+                    return
+            except DatabaseError as error:
+                log.debug("the error of a subscription could not be stored: %s", error)
+            pause = BACKOFF.first if state.applied_us else BACKOFF.after(pause)
+            await self._instance.clock.sleep(pause)
+
+    async def _attempt(self, state: positions.Receiving) -> DatabaseError:
+        """Work until an error, and return it."""
+        self._instance.receiving[state.subscription] = state
+        try:
+            session = self._session()
+            state.process_id = session.process_id
+            await followed_by(self._work(session), session.close)
+        except DatabaseError as error:
+            return error
+        except Exception as error:
+            log.exception('the worker of subscription "%s" has failed', self._subscription.name)
+            return internal_error(error)
+        finally:
+            del self._instance.receiving[state.subscription]
+        raise AssertionError("a stream has no end")
+
+    def _session(self) -> Session:
+        catalog = self._instance.catalog.snapshot_of(self._database)
+        owner = None if catalog is None else catalog.role_by_id(self._subscription.owner)
+        if catalog is None or owner is None:
+            raise DatabaseError("the subscription's database has gone", "3D000")
+        chosen = _SETTINGS | {"session_authorization": owner.name, "application_name": self._subscription.name}
+        return Session(self._instance, user=owner.name, database=catalog.database.name, settings=Settings(chosen))
+
+    async def _work(self, session: Session) -> None:
+        instance, subscription = self._instance, self._subscription
+        self._step = None
+        while True:
+            copied = await positions.subscribed_tables(session.coordinator, subscription.id)
+            catalog = session.catalog
+            found = [catalog.table_by_id(oid) for oid, position in copied.items() if position is None]
+            if not (waiting := {catalog.qualified_name(table): table for table in found if table is not None}):
+                break
+            self._step = FirstCopy(instance, subscription, self._session)
+            await self._step.run(waiting)
+            await self._store_error(None)
+        self._step = None
+        with closing(await Source.connect(instance, subscription)) as source:
+            applier = self._step = Applier(session, subscription, source, copied, self._careful_until)
+            reports = asyncio.create_task(self._report(applier))
+            await followed_by(applier.run(), lambda: cancel_all([reports]))
+
+    async def _report(self, applier: Applier) -> None:
+        """The source hears from the worker also while that waits for a lock."""
+        while True:
+            await self._instance.clock.sleep(STATUS_SECONDS)
+            applier.report(answer=True)
+
+    async def _failed(self, error: DatabaseError) -> bool:
+        """Begin again carefully, or tell of the error. True: it was a conflict, and the subscription is disabled."""
+        step, subscription = self._step, self._subscription
+        passing = error.sqlstate.startswith(_PASSING) or isinstance(error, NetworkError)
+        if isinstance(step, Applier) and not passing and step.transaction > self._careful_until:
+            self._careful_until = step.transaction
+            return False
+        if error.sqlstate.startswith(("40", "57")) and not isinstance(error, NetworkError):
+            log.info('subscription "%s" begins again: %s', subscription.name, error.message)
+            return False
+        self._attempts.errors += 1
+        stops = error.sqlstate.startswith("23") or (subscription.disable_on_error and not passing)
+        text = self._explained(error, stops=stops)
+        if text != self._told:
+            log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if stops else "tries again", text)
+            self._told = text
+        await self._store_error(text)
+        if stops:
+            session = self._session()
+            await followed_by(session.execute(f"ALTER SUBSCRIPTION {self._name} DISABLE"), session.close)
+        return stops
+
+    async def _store_error(self, text: str | None) -> None:
+        async def store(transaction: Transaction) -> None:
+            key = positions.applied_key(self._subscription.id)
+            applied = positions.decode_applied((await transaction.claim(key))[1])
+            if applied.error != text:
+                transaction.put(key, positions.encode(replace(applied, error=text)))
+
+        await transact(self._instance.store.coordinator, store)
+
+    @property
+    def _name(self) -> str:
+        return quote_identifier(self._subscription.name)
+
+    def _explained(self, error: DatabaseError, *, stops: bool) -> str:
+        """The error with its place and its remedy."""
+        step, said = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
+        if isinstance(error, NetworkError):
+            return positions.NO_SOURCE + (f"{step.failed_at}: {said}" if step and step.failed_at else said)
+        # A deferred check fails at the commit, where only the error knows its table.
+        if place := (step and step.failed_at) or (error.table and f'table "{error.schema}.{error.table}"'):
+            said = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {place}: {said}"
+        if not stops:
+            return said
+        said += f" Change or delete what is in the way here, then run ALTER SUBSCRIPTION {self._name} ENABLE."
+        if isinstance(step, Applier):
+            skip = f"ALTER SUBSCRIPTION {self._name} SKIP (lsn = '{lsn_text(step.transaction)}')"
+            said += f" To leave the whole transaction out instead, first run {skip}."
+        return said
