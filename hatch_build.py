@@ -79,7 +79,7 @@ COMPILED: Final = {
     "sql.session.preparing": "lookup",
     "sql.session.results": "outcome parked",
     "sql.session.settings": "names values",
-    "sql.session.transaction": "commit",
+    "sql.session.transaction": "commit control",
     "sql.statistics": "changes",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",

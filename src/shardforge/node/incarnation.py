@@ -25,7 +25,7 @@ from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import SUPERUSER
 from shardforge.shard.services import ShardServices
-from shardforge.sql.assembly import share
+from shardforge.sql.assembly import FEATURES, share
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.passwords import secret_of
 from shardforge.sql.catalog.purge import Purger
@@ -118,6 +118,7 @@ class Incarnation:
             telemetry=telemetry,
             random=randomness,
             plans=PlanCache(config.sql.statement_cache_size),
+            features=FEATURES,
             set_log_level=set_log_level,
             started_us=started_us,
             process_ids=ProcessIds(host.node, store.membership.incarnation),

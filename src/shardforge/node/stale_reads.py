@@ -22,6 +22,7 @@ from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.services import ShardServices
+from shardforge.sql.assembly import FEATURES
 from shardforge.sql.catalog.stale import StaleCatalog, defaults_of
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
@@ -221,6 +222,7 @@ class StaleReads:
             telemetry=self._telemetry,
             random=self._random,
             plans=PlanCache(self._live.now.sql.statement_cache_size),
+            features=FEATURES,
             set_log_level=self._set_log_level,
             started_us=self._started_us,
             stale_store=store,

@@ -1,25 +1,41 @@
-"""Joins the sessions of one process to those of the others."""
+"""Puts the SQL side of a node together.
+
+`session` imports none of the features above it. A node gives `FEATURES` to each `Instance`, and a session finds COPY,
+replication and subscriptions there. `share` then joins the sessions of the process to those of the others.
+"""
 
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
+from shardforge.sql.copy import statement as copying
+from shardforge.sql.replication.functions import ReplicationFunctions
 from shardforge.sql.replication.pauses import PAUSE
-from shardforge.sql.replication.slots import SENDING, keep_slots
+from shardforge.sql.replication.slots import SessionSlots, keep_slots
 from shardforge.sql.session.cluster import activity, backends, lock_view, statements
 from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
+from shardforge.sql.session.commands.dispatch import Run
 from shardforge.sql.session.fastpath.routing.guests import Guests
-from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.instance import Features, Instance
 from shardforge.sql.session.shared.advisory_client import AdvisoryClient
 from shardforge.sql.session.shared.notifications import ClusterChannels
 from shardforge.sql.session.transaction.shared_snapshots import EXPORTER
-from shardforge.sql.subscriptions.source import RECEIVING
+from shardforge.sql.subscriptions import statements as subscribing
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.store import Store
 
+_STATEMENTS: Final[dict[str, Run]] = {
+    "CopyStmt": copying.run,
+    "CreateSubscriptionStmt": subscribing.create,
+    "AlterSubscriptionStmt": subscribing.alter,
+    "DropSubscriptionStmt": subscribing.drop,
+}
+FEATURES: Final = Features(_STATEMENTS, SessionSlots, ReplicationFunctions)
+
 
 def share(instance: Instance, store: Store) -> None:
-    """Call this before the instance's first session. It lasts until the instance ends."""
+    """Join an instance to the other processes until it ends. Call this before its first session."""
     membership = instance.membership = store.membership
     instance.channels = ClusterChannels(membership)
     instance.advisory = AdvisoryClient(store)
@@ -31,6 +47,6 @@ def share(instance: Instance, store: Store) -> None:
     store.while_controller(partial(keep_slots, instance))
     guests, leaders = Guests(instance), store.services.leaders
     leaders.compute, leaders.query = guests.change, guests.query
-    others = RELOAD, SENDING, RECEIVING, PAUSE, EXPORTER
+    others = RELOAD, PAUSE, EXPORTER
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

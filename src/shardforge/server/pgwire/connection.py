@@ -4,7 +4,7 @@ Everything that one wake-up brings is parsed, run and answered together: the con
 has to wait (for a lock, a disk, a slow reader) or has no message left, and only then writes. Messages that arrive
 meanwhile queue up; past `QUEUE_BYTES_MAX` reading pauses, so a hostile client holds a bounded amount of memory.
 
-A statement that waits for one call is parked (`sql.session.results.parked`), and the flow does not run for it. Its message
+A statement that waits for one call is parked (`Parked`), and the flow does not run for it. Its message
 stays first in the queue. The flow takes it over if it fails or is cancelled.
 """
 

@@ -293,12 +293,7 @@ class Conversation:
     def at_rest(self) -> bool:
         """Whether nothing of the client's is lost if the session ends between two messages."""
         session = self.session
-        return (
-            not session.in_block
-            and not session.has_implicit_transaction
-            and not self._skipping
-            and not self._extended.portals
-        )
+        return not (session.in_block or session.has_implicit_transaction or self._skipping or self._extended.portals)
 
     async def _answer(self, kind: int, body: bytes) -> None:
         begun, self._begun = self._begun, None

@@ -24,13 +24,14 @@ from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.execute.spilling.held_rows import batches_of
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.backslashes import with_escapes
-from shardforge.sql.session.commands.dispatch import check_failed_block, result_columns, returns_others
+from shardforge.sql.session.commands.dispatch import result_columns, returns_others
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.preparing.statements import check_parameter_count
 from shardforge.sql.session.results.cursors import Cursor, RowSource, later
 from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction.control import check_failed_block
 
 PORTALS_MAX: Final = 1000
 STATEMENTS_MAX: Final = 20_000

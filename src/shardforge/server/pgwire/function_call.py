@@ -12,8 +12,8 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.routines import inputs
-from shardforge.sql.session.commands.dispatch import check_failed_block
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction.control import check_failed_block
 
 
 def _statement(session: Session, oid: int) -> tuple[str, tuple[int, ...]]:

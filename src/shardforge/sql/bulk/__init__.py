@@ -12,7 +12,7 @@
     encoding  only makes rows, which a session then writes
     workers   runs the jobs in processes, or in place
 
-The callers (`session.copy.bulk`, `ddl.backfill.by_workers`) give a job to a worker, and send the files that come back
+The callers (`copy.bulk`, `ddl.backfill.by_workers`) give a job to a worker, and send the files that come back
 through the logs of the shards (`txn.bulk.ingest`).
 
 Invariant: with worker processes, the event loop does no work for each row.

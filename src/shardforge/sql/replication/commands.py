@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.ids import Timestamp
@@ -18,13 +18,12 @@ from shardforge.sql.replication.decoder import Decoder
 from shardforge.sql.replication.options import TEXT_MAX, is_on, options_of
 from shardforge.sql.replication.pgoutput import lsn_of, lsn_text
 from shardforge.sql.replication.sender import Sender
-from shardforge.sql.session.commands.dispatch import check_failed_block, text_columns
+from shardforge.sql.replication.slots import SessionSlots
+from shardforge.sql.session.commands.dispatch import text_columns
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.transaction import shared_snapshots
+from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.types import oids
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 _COMMAND: Final = re.compile(
     r"\s*(IDENTIFY_SYSTEM|(?:CREATE|DROP|READ|ALTER)_REPLICATION_SLOT|START_REPLICATION|BASE_BACKUP|TIMELINE_HISTORY"
@@ -89,7 +88,7 @@ def _syntax_error() -> QueryError:
     return QueryError("syntax error in replication command", "42601")
 
 
-async def run(session: Session, text: str) -> Outcome | Sender:
+async def run(session: TransactionControl, text: str) -> Outcome | Sender:
     """Carry out a command; START_REPLICATION gives the stream."""
     check_failed_block(session, None)
     if not session.in_block:
@@ -108,7 +107,7 @@ async def run(session: Session, text: str) -> Outcome | Sender:
     if words.take("DROP_REPLICATION_SLOT"):
         name, wait = words.value(), words.take("WAIT")
         words.options()
-        await session.slots.drop(name, wait=wait)
+        await SessionSlots(session).drop(name, wait=wait)
         return Outcome("DROP_REPLICATION_SLOT")
     if words.take("START_REPLICATION"):
         return await _start(session, words)
@@ -132,7 +131,7 @@ def physical() -> QueryError:
     return unsupported("physical replication", hint="Logical replication connects with replication=database.")
 
 
-async def _create(session: Session, words: _Words) -> Outcome:
+async def _create(session: TransactionControl, words: _Words) -> Outcome:
     name, temporary = words.value(), words.take("TEMPORARY")
     if not words.take("LOGICAL"):
         raise physical() if words.take("PHYSICAL") else _syntax_error()
@@ -149,15 +148,15 @@ async def _create(session: Session, words: _Words) -> Outcome:
         where = "must be called inside" if snapshot == "use" else "must not be called inside"
         raise TransactionError(f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{snapshot}') {where} a transaction", "25001")
     if snapshot == "use":
-        shared_snapshots.check_importing(session)
-    position = await session.slots.create(name, plugin, temporary=temporary)
+        shared_snapshots.check_importing(session, session.savepoints)
+    position = await SessionSlots(session).create(name, plugin, temporary=temporary)
     if snapshot == "use":
         await session.transaction().read_at(position)
     exported = shared_snapshots.export(session, position) if snapshot == "export" else None
     return Outcome("CREATE_REPLICATION_SLOT", _CREATED, [(name, lsn_text(position), exported, plugin)])
 
 
-async def _start(session: Session, words: _Words) -> Sender:
+async def _start(session: TransactionControl, words: _Words) -> Sender:
     name = words.value() if words.take("SLOT") else ""
     if not (name and words.take("LOGICAL")):
         raise physical()
@@ -166,13 +165,14 @@ async def _start(session: Session, words: _Words) -> Sender:
         raise _syntax_error()
     if session.in_block:
         raise TransactionError("START_REPLICATION cannot run inside a transaction block", "25001")
-    slot = await session.slots.take(name)
+    slots = SessionSlots(session)
+    slot = await slots.take(name)
     try:
         wanted = options_of(session.catalog, options)
         if lsn_of(asked) > await session.coordinator.oracle.next():
             raise QueryError(f"position {asked.upper()} is not one of this cluster's past", "22023")
         decoder = await Decoder.open(session, wanted, slot, Timestamp(lsn_of(asked)))
-        return Sender(session, session.slots, slot, decoder)
+        return Sender(session, slots, slot, decoder)
     except BaseException:
-        session.slots.give_back(slot)
+        slots.give_back(slot)
         raise

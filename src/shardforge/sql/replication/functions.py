@@ -21,9 +21,8 @@ from shardforge.sql.replication import pgoutput
 from shardforge.sql.replication.decoder import Decoder
 from shardforge.sql.replication.options import options_of
 from shardforge.sql.replication.slots import SessionSlots
-from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-from shardforge.sql.session.transaction.savepoint import Savepoints
+from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
@@ -76,15 +75,15 @@ class _Answer:
 class ReplicationFunctions:
     """One session's."""
 
-    def __init__(self, session: SessionState, slots: SessionSlots, savepoints: Savepoints) -> None:
-        self._session, self._slots, self._savepoints = session, slots, savepoints
+    def __init__(self, session: TransactionControl) -> None:
+        self._session = session
 
     async def changes(
         self, name: str, last: int | None, enough: int | None, given: Mapping[str, str], *, consumes: bool
     ) -> Iterator[Row]:
         """What a stream of a slot would send now. A limit of 0 is none. Raises: as START_REPLICATION."""
-        session, slots = self._session, self._slots
-        if consumes and ATTEMPT in self._savepoints:  # its second run would miss the changes
+        session, slots = self._session, SessionSlots(self._session)
+        if consumes and ATTEMPT in session.savepoints:  # its second run would miss the changes
             hint = "Store the changes with a plain INSERT ... SELECT first, or peek at them and advance the slot."
             raise unsupported("consuming a slot in a statement that locks rows or has changes in WITH", hint=hint)
         slot, answer = await slots.take(name), _Answer(session.instance.spill)

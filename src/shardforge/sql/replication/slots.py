@@ -16,8 +16,6 @@ from msgspec.structs import replace
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.ids import Timestamp
-from shardforge.rpc.calls import NOTHING
-from shardforge.rpc.questions import Question
 from shardforge.rpc.retry import Backoff, retry
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions, advanced
@@ -30,6 +28,7 @@ from shardforge.sql.catalog.replication.slots import (
     all_slots,
     change_slot,
 )
+from shardforge.sql.session.cluster.activity import SENDING
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
@@ -43,13 +42,6 @@ GRACE_SECONDS: Final = 60
 """While a disk is nearly full, a slot may be only so far behind."""
 
 log = logging.getLogger("shardforge.replication")
-
-
-async def _sending(instance: Instance, _: None) -> list[Sending]:
-    return [one for session in instance.sessions.values() for one in session.sending.values()]
-
-
-SENDING: Final = Question("sending", NOTHING, list[Sending], _sending)
 
 
 async def _is_used(instance: Instance, slot: Slot) -> bool:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
@@ -24,6 +24,7 @@ from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process import Process
+from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.shared.advisory_client import AdvisoryClient
 from shardforge.sql.session.shared.channels import Channels
 from shardforge.sql.session.shared.process_ids import ProcessIds
@@ -40,6 +41,20 @@ if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 
+class Features(NamedTuple):
+    """The entry points of the packages that lie above `session`. `sql.assembly` lists them.
+
+    Each function takes the session as its first argument. Its type cannot be named here, because it needs `Instance`.
+    """
+
+    statements: Mapping[str, Callable[..., Awaitable[Outcome]]]
+    """The function that runs each of their statements, by the name of its parse node."""
+    slots: Callable[..., Any]
+    """Makes the object through which SQL functions use replication slots."""
+    replication_functions: Callable[..., Any]
+    """Makes the object through which SQL functions read changes and emit messages."""
+
+
 @dataclass(slots=True)
 class Instance:
     """One node's SQL side."""
@@ -51,6 +66,7 @@ class Instance:
     telemetry: Telemetry
     random: random.Random
     plans: PlanCache
+    features: Features
     sessions: dict[int, Process] = field(default_factory=dict)
     channels: Channels = field(default_factory=Channels)
     bodies: Bodies = field(default_factory=Bodies)
@@ -64,7 +80,7 @@ class Instance:
     budget: Budget = field(default_factory=Budget)
     advisory: AdvisoryClient = field(default_factory=AdvisoryClient)
     membership: Membership | None = None
-    """The way to the sessions of other processes (`cluster.sharing`)."""
+    """The way to the sessions of other processes (`sql.assembly.share`)."""
     deadlocks: DeadlockSearch | None = None
     set_log_level: Callable[[str], None] = lambda level: None
     cluster_id: str = ""

@@ -11,7 +11,6 @@ Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -22,7 +21,6 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import BindEnvironment, Variables
-from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
@@ -32,8 +30,6 @@ from shardforge.sql.execute.fastpath.onerow import ChangeByKey, OneRow
 from shardforge.sql.execute.fastpath.parameters import MissingRow
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
-from shardforge.sql.replication.functions import ReplicationFunctions
-from shardforge.sql.replication.slots import SessionSlots
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.ddl.context import SessionDdl
@@ -49,26 +45,20 @@ from shardforge.sql.session.preparing.lookup import Request, find
 from shardforge.sql.session.preparing.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
 from shardforge.sql.session.resources import temporary
-from shardforge.sql.session.resources.advisory import SessionLocks
-from shardforge.sql.session.resources.large_objects import LargeObjects
-from shardforge.sql.session.results.cursors import close_cursors, cursor_over, end_cursors, returned
+from shardforge.sql.session.results.cursors import close_cursors, cursor_over, returned
 from shardforge.sql.session.results.outcome import Outcome, Row, changed_one, selected
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction import commit, on_commit, readiness, shared_snapshots
-from shardforge.sql.session.transaction.commit import ParkedCommit
+from shardforge.sql.session.transaction import readiness, shared_snapshots
+from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.repetition import repeated
-from shardforge.sql.session.transaction.savepoint import Savepoints
-from shardforge.sql.session.transaction.timeout import TransactionTimer
-from shardforge.txn.coordinator import Transaction
 
 T = TypeVar("T")
 
 
-class Session(SessionState):
+class Session(TransactionControl):
     """One client's session. Not for use by two tasks at once."""
 
     def __init__(
@@ -82,23 +72,11 @@ class Session(SessionState):
         settings: Settings | None = None,
     ) -> None:
         settings = settings or Settings({"session_authorization": user})
-        super().__init__(
-            instance,
-            instance.process_ids.take(instance.sessions),
-            user,
-            database,
-            secret,
-            origin,
-            settings,
-        )
+        super().__init__(instance, user, database, secret, origin, settings)
         self.runner = self
         self.routines = Routines(self, instance.bodies, cursor_over)
-        self.advisory = SessionLocks(self)
-        self.large_objects = LargeObjects(self)
-        self.savepoints = Savepoints(self, self.advisory, self.large_objects)
-        self.slots = SessionSlots(self)
-        self.replication_functions = ReplicationFunctions(self, self.slots, self.savepoints)
-        self.timer = TransactionTimer(self)
+        self.slots = instance.features.slots(self)
+        self.replication_functions = instance.features.replication_functions(self)
         instance.add(self)
 
     def virtual_context(self) -> Introspection:
@@ -162,129 +140,7 @@ class Session(SessionState):
         """Bind a part of a routine, and note what it depends on. It may be kept while that `holds`."""
         return record(self, bind)
 
-    # ------------------------------------------------------------ transactions
-
-    def park_commit(self) -> Parked | None:
-        """The commit of what is open, if it only has to hand over writes. None: it takes `commit`."""
-        transaction = self._transaction
-        if transaction is None or not transaction.has_written or not self.commits_plainly:
-            return None
-        return ParkedCommit(self, transaction)
-
-    def try_conclude(self) -> bool:
-        """End a transaction whose parked commit has succeeded. False: `commit` has to wait for the rest of that."""
-        self._reset(committed=True)
-        if self.advisory.transactional or self.channels.deliveries or self._gives_back():
-            return False
-        self.advisory.journal.clear()
-        self.has_lasting_effects = True
-        self.instance.telemetry.committed(self.database)
-        return True
-
-    def conclude_alone(self) -> None:
-        """A `RoutedChange` is committed. If one of its functions has begun a transaction, that ends as usual."""
-        self.has_lasting_effects = True
-        if self._transaction is None:
-            self._reset(committed=True)
-            self.instance.telemetry.committed(self.database)
-
-    async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
-        """Commit what is open and end the block; False when the block had failed and was rolled back instead.
-
-        `midway`: the statement goes on afterwards, so a cancellation that comes too late for the commit is raised.
-        `parked`: the commit has begun.
-        """
-        if self.status == "E":
-            await self.rollback()
-            return False
-        transaction, self._transaction = self._transaction if parked is None else parked.transaction, None
-        cancelled = False
-        logged: Revision | None = None
-        failure: BaseException | None = None
-        try:
-            plain = parked is not None or self.commits_plainly
-            if not plain and not await preemptible(on_commit.before_commit(self, transaction)):
-                await self._ended(committed=False)
-                return True
-            if transaction is not None:
-                if self.overlay is not None:
-                    logged = await self.instance.catalog.publisher.log(transaction, self.overlay, self.lock_owner)
-                cancelled = await commit.decide(self.instance, transaction, parked)
-        except BaseException as error:  # noqa: BLE001 - it is raised again
-            failure = error
-        if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
-            commit.finish_in_background(self, transaction, logged, self.advisory, self._drop_temporary)
-        if failure is not None:
-            if transaction is not None and isinstance(failure, DatabaseError):
-                failure = await undone_by(transaction.cause_of(failure), partial(self._abandon, transaction))
-            await self._abandon(transaction)
-            raise failure
-        announcement = None
-        if transaction is not None:
-            self.has_lasting_effects = True
-            self.instance.telemetry.committed(self.database)
-            if logged is not None and not transaction.undecided:
-                announcement = commit.publish(self, transaction, logged)
-        if (await commit.conclude(announcement, self._ended) or cancelled) and midway:
-            raise asyncio.CancelledError
-        return True
-
-    async def _abandon(self, transaction: Transaction | None) -> None:
-        """The tables are unlocked also if this is cancelled while other processes give up the transaction's rows."""
-        if transaction is None:
-            await self._ended(committed=False)
-        else:
-            await followed_by(transaction.rollback(), partial(self._ended, committed=False))
-
-    async def rollback(self) -> None:
-        """Roll back what is open and end the block."""
-        transaction, self._transaction = self._transaction, None
-        if transaction is not None:
-            self.instance.telemetry.rolled_back(self.database)
-        await self._abandon(transaction)
-
-    def _reset(self, *, committed: bool) -> None:
-        """The part of a transaction's end that never waits. It may be repeated."""
-        self.status = "I"
-        self.overlay = None
-        self.routines.bound = None
-        self.numbered_us = 0
-        self.savepoints.clear()
-        if self.exported:
-            shared_snapshots.end_exports(self)
-        self._unlock()
-        if self.channels.changed:
-            self.channels.transaction_ended(committed=committed)
-        if self.stale is not None:
-            self.stale.ended()
-        self.settings.end_transaction(committed=committed)
-        if self.settings.transaction_timeout_ms:  # a script or a procedure goes on with the next transaction
-            self.timer.restart()
-        if self._context is not None:
-            self._context.transaction_ended()
-        self.adopt_transaction_defaults()
-
-    async def _ended(self, *, committed: bool) -> None:
-        self._reset(committed=committed)
-        if self.advisory.transactional:
-            await self.advisory.rollback_to(0)
-        self.advisory.journal.clear()
-        if self.cursors:
-            await end_cursors(self.cursors, committed=committed)
-        if self.channels.deliveries:
-            await self.channels.delivered()
-        if self._gives_back():
-            await commit.given_back(self)
-
-    def _gives_back(self) -> bool:
-        return self.lock_owner.releasing is not None or bool(self.sequences.spares.by_storage)
-
-    def _unlock(self) -> None:
-        """Give back the tables that the transaction has locked, and close its large objects."""
-        if self.lock_owner.held:
-            self.instance.catalog.locks.release_all(self.lock_owner)
-        if self.large_objects.opened:
-            self.large_objects.close_since(frozenset())
+    # ------------------------------------------------------------ for SQL functions
 
     async def export_snapshot(self) -> str:
         """The identifier of the snapshot, which is kept until the transaction ends. Raises: 25001."""
@@ -299,35 +155,6 @@ class Session(SessionState):
         ddl = Ddl(SessionDdl(self))
         with self.transaction().as_of_now():
             return await (restore_column(ddl, arguments) if of_column else restore_relation(ddl, arguments))
-
-    async def finish_implicit(self) -> None:
-        """Commit the implicit transaction, if no BEGIN has been given."""
-        if self.has_implicit_transaction:
-            await self.commit()
-
-    async def cause_of(self, error: DatabaseError) -> DatabaseError:
-        """The error to tell for a statement that has failed. It is asked before `fail`."""
-        return error if self._transaction is None else await self._transaction.cause_of(error)
-
-    async def fail(self) -> None:
-        """A statement has failed: the block, or the implicit transaction, can only be rolled back."""
-        if self.status == "I":
-            await self.rollback()
-            return
-        failed_before, self.status = self.status == "E", "E"
-        if failed_before:
-            return
-        if self.savepoints:
-            await self.savepoints.fail()
-            return
-        self.timer.stop()
-        transaction, self._transaction = self._transaction, None
-        if transaction is not None:
-            await transaction.rollback()
-            self.instance.telemetry.rolled_back(self.database)
-        self._unlock()
-        await self.advisory.rollback_to(0)
-        await commit.given_back(self)
 
     # ------------------------------------------------------------ running
 
@@ -444,7 +271,7 @@ class Session(SessionState):
         `wanted`: so many rows of a query are taken at most, all (0), or AS_FETCHED. `declined`: `try_run` would not.
         """
         if self.status == "E":
-            dispatch.check_failed_block(self, prepared.node)
+            check_failed_block(self, prepared.node)
         begun = None if declined else self.try_run(prepared, params)
         outcome = await begun.wait() if isinstance(begun, Parked) else begun
         if outcome is not None:
@@ -539,7 +366,7 @@ class Session(SessionState):
         leaving = ExitStack()
         leaving.callback(self.forget_catalog)  # a session has cycles, so it may be freed long after its end
         keeps = self.advisory_holds and temporary.schema_of(self)
-        leaving.callback(self._drop_temporary, self.advisory.keep() if keeps else None)
+        leaving.callback(self.drop_temporary, self.advisory.keep() if keeps else None)
         leaving.callback(self.instance.remove, self)
         leaving.callback(self.channels.close)
         leaving.callback(release_all, self.prepared)
@@ -548,7 +375,8 @@ class Session(SessionState):
         finally:
             leaving.close()
 
-    def _drop_temporary(self, unlock: Callable[[], None] | None = None) -> None:
+    def drop_temporary(self, unlock: Callable[[], None] | None = None) -> None:
+        """Have the temporary objects of this ended session dropped in the background, and then call `unlock`."""
         dropping = temporary.drop_in_background(self, Session)
         if unlock is not None:  # as in PostgreSQL, the next holder of an advisory lock finds the tables gone
             _ = self.instance.spawn(temporary.unlock_after(dropping, unlock))

@@ -7,13 +7,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Upstream
-from shardforge.rpc.calls import NOTHING
-from shardforge.rpc.questions import Question
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.connections import UNHINDERED
 from shardforge.sql.catalog.replication.descriptors import Subscription
-from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.replication.pgoutput import lsn_of, lsn_text
 from shardforge.sql.session.instance import Instance
@@ -40,13 +37,6 @@ Name: TypeAlias = tuple[str, str]
 """The schema and the name of a table."""
 Definition: TypeAlias = list[list[str | None]]
 """All that decides what a query of a name reads: the table, its columns, its partitions, and the storage of each."""
-
-
-async def _receiving(instance: Instance, _: None) -> list[Receiving]:
-    return list(instance.receiving.values())
-
-
-RECEIVING: Final = Question("receiving", NOTHING, list[Receiving], _receiving)
 
 
 class Copied(NamedTuple):

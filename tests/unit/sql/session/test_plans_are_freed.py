@@ -42,7 +42,14 @@ CYCLIC = {
 """The classes of the known cycles. A server frees those only when it searches its frozen objects."""
 IN_PLANS = tuple(
     f"shardforge.{package}."
-    for package in ("encoding", "sql.execute", "sql.routines", "sql.session.plan_cache", "storage.rows")
+    for package in (
+        "encoding",
+        "sql.execute",
+        "sql.routines",
+        "sql.session.plan_cache",
+        "sql.session.preparing",
+        "storage.rows",
+    )
 )
 
 

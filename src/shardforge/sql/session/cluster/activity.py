@@ -1,4 +1,4 @@
-"""A process's part of pg_stat_activity, of the progress views, and of the counters of tables and databases."""
+"""A process's part of pg_stat_activity, of the views of progress and replication, and of the usage counters."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.progress import CopyProgress, IndexProgress
 from shardforge.sql.catalog.relations import Activity
+from shardforge.sql.catalog.replication.positions import Receiving
+from shardforge.sql.catalog.replication.slots import Sending
 from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
@@ -104,8 +106,18 @@ async def _samples(instance: Instance, _: None) -> list[Sample]:
     return list(instance.telemetry.samples)
 
 
+async def _sending(instance: Instance, _: None) -> list[Sending]:
+    return [one for session in instance.sessions.values() for one in session.sending.values()]
+
+
+async def _receiving(instance: Instance, _: None) -> list[Receiving]:
+    return list(instance.receiving.values())
+
+
 SAMPLES: Final = Question("samples", NOTHING, list[Sample], _samples)
 DOING: Final = Question("doing", int, Doing, _doing)
 PROGRESSING: Final = Question("progressing", NOTHING, Progressing, _progressing)
 COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
-QUESTIONS: Final = (DOING, PROGRESSING, COUNTERS, SAMPLES)
+SENDING: Final = Question("sending", NOTHING, list[Sending], _sending)
+RECEIVING: Final = Question("receiving", NOTHING, list[Receiving], _receiving)
+QUESTIONS: Final = (DOING, PROGRESSING, COUNTERS, SAMPLES, SENDING, RECEIVING)

@@ -17,7 +17,7 @@ from shardforge.sql.catalog.relations import AdvisoryLock, RowLock
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.resources.advisory import Tag
+from shardforge.sql.session.shared.advisory_table import Tag
 from shardforge.txn.store import Store
 
 LISTED_MAX = 1000

@@ -6,18 +6,18 @@ One table says which function carries out which parse node; what is in no table 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
-from shardforge.sql.copy import statement as copying
 from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session.commands import (
     alter_system,
     concurrently,
+    create_table_as,
     explain,
     materialized,
     prepared_sql,
@@ -30,6 +30,7 @@ from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.ddl import restricted
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.ddl.leftovers import forget_leftovers
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.resources import temporary
 from shardforge.sql.session.results.cursors import close_cursors
 from shardforge.sql.session.results.outcome import Outcome
@@ -38,26 +39,16 @@ from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.settings.roles import SESSION
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.transaction import commit_key, read_only, shared_snapshots
-from shardforge.sql.subscriptions import statements as subscribing
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction.control import TransactionControl
 
 Node = dict[str, Any]
-Run = Callable[["Session", Node, "Prepared", Sequence[Any]], Awaitable[Outcome]]
+Run = Callable[[TransactionControl, Node, Prepared, Sequence[Any]], Awaitable[Outcome]]
 
 TEXT = 25
 _BEGIN_TAGS = {"TRANS_STMT_BEGIN": "BEGIN", "TRANS_STMT_START": "START TRANSACTION"}
 _OF_PREPARED = {
     "TRANS_STMT_COMMIT_PREPARED": "COMMIT PREPARED",
     "TRANS_STMT_ROLLBACK_PREPARED": "ROLLBACK PREPARED",
-}
-_TRANSACTION_ENDS = {
-    "TRANS_STMT_COMMIT",
-    "TRANS_STMT_ROLLBACK",
-    "TRANS_STMT_ROLLBACK_TO",
-    "TRANS_STMT_PREPARE",
 }
 
 
@@ -66,22 +57,9 @@ def text_columns(*names: str) -> tuple[OutputColumn, ...]:
     return tuple(OutputColumn(ColumnId(-1 - offset), name, TEXT) for offset, name in enumerate(names))
 
 
-def allowed_in_failed_block(node: Node) -> bool:
-    """Whether the statement ends a failed block (or brings it back)."""
-    transaction = node.get("TransactionStmt")
-    return transaction is not None and transaction["kind"] in _TRANSACTION_ENDS
-
-
-def check_failed_block(session: Session, node: Node | None) -> None:
-    """25P02 in a failed block, unless the statement may run there; None: one that may not."""
-    if session.status == "E" and (node is None or not allowed_in_failed_block(node)):
-        raise TransactionError(
-            "current transaction is aborted, commands ignored until end of transaction block",
-            "25P02",
-        )
-
-
-def result_columns(node: Node, session: Session, variables: Variables | None = None) -> tuple[OutputColumn, ...] | None:
+def result_columns(
+    node: Node, session: TransactionControl, variables: Variables | None = None
+) -> tuple[OutputColumn, ...] | None:
     """The result columns of a utility statement, known before it runs; None for one without rows."""
     match node:
         case {"VariableShowStmt": {"name": "all"}}:
@@ -107,20 +85,20 @@ def returns_others(prepared: Prepared) -> bool:
     return prepared.kind in ("fetchstmt", "executestmt")
 
 
-def run(session: Session, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
+def run(session: TransactionControl, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
     """Carry out a utility statement."""
     ((name, node),) = prepared.node.items()
     if session.settings.restricted:
         restricted.check_statement(name, node)
     if name == "UpdateStmt" and prepared.steps is None:  # no rules hold for it
         return revalidation.run(session, prepared, params)
-    function = _TABLE.get(name)
+    function = _TABLE.get(name) or session.instance.features.statements.get(name)
     if function is not None:
         return function(session, node, prepared, params)
     return _ddl(session, prepared)
 
 
-def try_run(session: Session, prepared: Prepared) -> Outcome | Parked | None:
+def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked | None:
     """`Session.try_run` for a plain COMMIT, and for a BEGIN that asks for what is so anyway."""
     if prepared.kind != "transactionstmt":
         return None
@@ -137,7 +115,7 @@ def try_run(session: Session, prepared: Prepared) -> Outcome | Parked | None:
     return Outcome(tag)
 
 
-async def _ddl(session: Session, prepared: Prepared) -> Outcome:
+async def _ddl(session: TransactionControl, prepared: Prepared) -> Outcome:
     if session.read_only and not read_only.allows(session, prepared.node):
         hint = "" if session.stale is None else session.stale.hint
         raise read_only.refusal(read_only.command_name(prepared.node), hint)
@@ -152,14 +130,16 @@ async def _ddl(session: Session, prepared: Prepared) -> Outcome:
 # ---------------------------------------------------------------- transactions
 
 
-def _transaction(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
+def _transaction(
+    session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]
+) -> Awaitable[Outcome]:
     kind = node["kind"]
     if kind in ("TRANS_STMT_COMMIT", "TRANS_STMT_ROLLBACK"):
         return _end(session, node, commit=kind == "TRANS_STMT_COMMIT")
     return _within(session, node, kind)
 
 
-async def _within(session: Session, node: Node, kind: str) -> Outcome:
+async def _within(session: TransactionControl, node: Node, kind: str) -> Outcome:
     """A statement of transaction control that does not end the transaction."""
     if kind in _BEGIN_TAGS:
         if session.in_block:
@@ -197,7 +177,7 @@ async def _within(session: Session, node: Node, kind: str) -> Outcome:
     raise unsupported("PREPARE TRANSACTION")
 
 
-async def _end(session: Session, node: Node, *, commit: bool) -> Outcome:
+async def _end(session: TransactionControl, node: Node, *, commit: bool) -> Outcome:
     if not session.in_block:
         if node.get("chain"):
             word = "COMMIT" if commit else "ROLLBACK"
@@ -216,7 +196,7 @@ async def _end(session: Session, node: Node, *, commit: bool) -> Outcome:
     return Outcome("COMMIT" if committed else "ROLLBACK")
 
 
-async def _set_transaction(session: Session, options: list[Node]) -> None:
+async def _set_transaction(session: TransactionControl, options: list[Node]) -> None:
     """SET TRANSACTION. After COMMIT in a body the next transaction is there already, and gives way to another."""
     begun = session.open_transaction if session.routines.running else None
     unused = begun is not None and not (begun.has_read or begun.snapshot or begun.locks or begun.has_written)
@@ -228,7 +208,7 @@ async def _set_transaction(session: Session, options: list[Node]) -> None:
         session.context().transaction = session.transaction()
 
 
-def _set_modes(session: Session, options: list[Node], *, prefix: str) -> None:
+def _set_modes(session: TransactionControl, options: list[Node], *, prefix: str) -> None:
     for setting, value in _modes(options):
         name = setting.removeprefix("transaction_")
         if prefix == "transaction_":
@@ -246,7 +226,7 @@ def _modes(options: list[Node]) -> Iterator[tuple[str, str]]:
         yield name, value
 
 
-def _check_mode(session: Session, name: str, value: str) -> None:
+def _check_mode(session: TransactionControl, name: str, value: str) -> None:
     """A transaction that has run a query keeps its isolation, and does not become read-write."""
     if session.open_transaction is None or value == session.settings.show(f"transaction_{name}"):
         return
@@ -260,7 +240,7 @@ def _check_mode(session: Session, name: str, value: str) -> None:
 # ---------------------------------------------------------------- settings
 
 
-async def _set(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _set(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     kind, name, local = node["kind"], node.get("name", ""), node.get("is_local", False)
     if local and not session.shares_transaction and not session.routines.running:
         session.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks")
@@ -284,7 +264,7 @@ async def _set(session: Session, node: Node, prepared: Prepared, params: Sequenc
             session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")
         await _set_transaction(session, node["args"])
     elif kind == "VAR_SET_MULTI" and name == "TRANSACTION SNAPSHOT":
-        await shared_snapshots.adopt(session, constant(node["args"][0]))
+        await shared_snapshots.adopt(session, session.savepoints, constant(node["args"][0]))
     elif kind == "VAR_SET_MULTI" and name == "SESSION CHARACTERISTICS":
         _set_modes(session, node["args"], prefix="default_transaction_")
     elif kind == "VAR_RESET_ALL":
@@ -300,7 +280,7 @@ async def _set(session: Session, node: Node, prepared: Prepared, params: Sequenc
     return Outcome("RESET" if kind.startswith("VAR_RESET") else "SET")
 
 
-async def _show(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _show(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     name = node["name"]
     columns = result_columns({"VariableShowStmt": node}, session)
     if name == shard_view.NAME:
@@ -311,7 +291,7 @@ async def _show(session: Session, node: Node, prepared: Prepared, params: Sequen
     return Outcome("SHOW", columns, rows=[(session.settings.show(name),)])
 
 
-async def _discard(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _discard(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     target = node["target"]
     if target == "DISCARD_ALL":
         if session.in_block:
@@ -323,31 +303,37 @@ async def _discard(session: Session, node: Node, prepared: Prepared, params: Seq
         session.channels.unlisten()
         session.advisory.release_all()
     if target in ("DISCARD_ALL", "DISCARD_TEMP"):
-        await temporary.discard(session, session.execute)
+        await temporary.discard(session, session.runner.execute)
     if target in ("DISCARD_ALL", "DISCARD_SEQUENCES"):
         session.sequences.forget()
     return Outcome(target.replace("_", " "))
 
 
-async def _listen(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _listen(
+    session: TransactionControl, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]
+) -> Outcome:
     """LISTEN."""
     session.channels.listen(node["conditionname"])
     return Outcome("LISTEN")
 
 
-async def _unlisten(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _unlisten(
+    session: TransactionControl, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]
+) -> Outcome:
     """UNLISTEN, of one channel or of all."""
     session.channels.unlisten(node.get("conditionname", ""))
     return Outcome("UNLISTEN")
 
 
-async def _notify(session: Session, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _notify(
+    session: TransactionControl, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]
+) -> Outcome:
     """NOTIFY."""
     session.channels.notify(node["conditionname"], node.get("payload", ""))
     return Outcome("NOTIFY")
 
 
-async def _refused(session: Session, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+async def _refused(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     raise unsupported(_REFUSED[next(iter(prepared.node))])
 
 
@@ -362,9 +348,6 @@ _TABLE: dict[str, Run] = {
     "VariableShowStmt": _show,
     "ConstraintsSetStmt": set_constraints.run,
     "AlterSystemStmt": alter_system.run,
-    "CreateSubscriptionStmt": subscribing.create,
-    "AlterSubscriptionStmt": subscribing.alter,
-    "DropSubscriptionStmt": subscribing.drop,
     "DiscardStmt": _discard,
     "ListenStmt": _listen,
     "UnlistenStmt": _unlisten,
@@ -376,11 +359,10 @@ _TABLE: dict[str, Run] = {
     "FetchStmt": prepared_sql.fetch,
     "ClosePortalStmt": prepared_sql.close,
     "ExplainStmt": explain.run,
-    "CopyStmt": copying.run,
     "DoStmt": calling.do,
     "CallStmt": calling.call,
-    "CreateTableAsStmt": copying.create_table_as,
-    "SelectStmt": copying.create_table_as,
+    "CreateTableAsStmt": create_table_as.run,
+    "SelectStmt": create_table_as.run,
     **dict.fromkeys(("InsertStmt", "UpdateStmt", "DeleteStmt"), rules.run),
     "RefreshMatViewStmt": materialized.refresh,
     **dict.fromkeys(_REFUSED, _refused),

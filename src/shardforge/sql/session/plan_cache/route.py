@@ -15,13 +15,14 @@ from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.plan import nodes
-from shardforge.sql.session.fastpath.routing.messages import UNKNOWN_PLAN
 from shardforge.sql.session.plan_cache.confinement import confinement_of
 from shardforge.sql.session.plan_cache.fingerprint import Fingerprint, fingerprint_of
 from shardforge.sql.types import oids
 from shardforge.storage.rows.packing import Packing, unpacked
 from shardforge.storage.rows.rowcodec import RowCodec
 
+UNKNOWN_PLAN: Final = 2
+"""A leader declines for this reason when it lacks the plan. The next call then carries the statement's text again."""
 REQUEST_BYTES_MAX: Final = 1 << 15
 RETURNING_BYTES_MAX: Final = 1 << 13
 """A receipt stores the row, and the server sends it without a pause."""

@@ -25,11 +25,11 @@ from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING, filled
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.plan.constants import constant_calls
 from shardforge.sql.plan.paths.indexed import needed_literals
-from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
 from shardforge.sql.session.preparing.list_parameters import counted_from_end, with_arrays
 from shardforge.sql.session.preparing.literal_nodes import LiteralNodes
+from shardforge.sql.session.preparing.rules import rules_for
 from shardforge.sql.session.preparing.statements import UNKNOWN_TYPES, planned
 from shardforge.sql.session.preparing.tree_equality import compare, folded
 from shardforge.sql.types import oids

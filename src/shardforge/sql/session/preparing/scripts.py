@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import free_later, yield_point
 from shardforge.sql.parse import Statement, parse
-from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.preparing.lookup import Request
+from shardforge.sql.session.preparing.lookup import Request, find
 from shardforge.sql.session.preparing.shared_plans import prepare_sent
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.control import check_failed_block
 
 TREE_WEIGHT: Final = 20
 """The end of a short statement's tree takes as long as that of so many rows."""
@@ -29,19 +27,19 @@ class _Script(list[Statement]):
         free_later(self, TREE_WEIGHT)
 
 
-async def statements(session: Session, text: str, cached: Prepared | None = None) -> AsyncIterator[Prepared]:
+async def statements(session: SessionState, text: str, cached: Prepared | None = None) -> AsyncIterator[Prepared]:
     """The statements of a script, each prepared just before it runs. `cached`: the caller has found it already."""
-    single = cached or session.cached(text)
+    single = cached or find(session, Request(text, ()))
     if single is not None:
         yield single
         return
     parsed = _Script(parse(text, with_literal_rows=True))
     if parsed:
-        dispatch.check_failed_block(session, parsed[0].node)
+        check_failed_block(session, parsed[0].node)
     for statement in parsed:
         yield_point()
         try:
-            known = session.cached(statement.text) if len(parsed) > 1 and statement.marked is None else None
+            known = find(session, Request(statement.text, ())) if len(parsed) > 1 and statement.marked is None else None
             own = text if len(parsed) == 1 else statement.text
             prepared = known or prepare_sent(session, Request(own, ()), statement)
         except QueryError as error:

@@ -19,9 +19,9 @@ from shardforge.sql.execute import compile_plan
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
-from shardforge.sql.session.commands import rules
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
+from shardforge.sql.session.preparing import rules
 from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.settings.values import Settings
 

@@ -13,8 +13,8 @@ from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.parse import Statement
 from shardforge.sql.parse.literal_rows import Marked
 from shardforge.sql.parse.long_values import LongValues
-from shardforge.sql.session.commands.rules import rules_for
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.rules import rules_for
 from shardforge.sql.session.preparing.statements import planned
 
 if TYPE_CHECKING:

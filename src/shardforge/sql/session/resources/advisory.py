@@ -9,41 +9,19 @@ Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 
 from __future__ import annotations
 
-import struct
 from collections import Counter
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from shardforge.ids import TxnId
 from shardforge.scheduler.yielding import ROWS, each, run_preemptible, wait_here, yield_now
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.sql.session.process import AdvisoryHold
+from shardforge.sql.session.shared.advisory_table import Tag
 from shardforge.sql.session.state import SessionState
 
 _STRENGTHS: Final = {True: LockStrength.SHARE, False: LockStrength.UPDATE}
 """The strength of a lock, by whether it is shared."""
-
-
-class Tag(NamedTuple):
-    """The identity of a lock, as pg_locks has it."""
-
-    database: int
-    classid: int
-    objid: int
-    objsubid: int
-
-    def packed(self) -> bytes:
-        """The key in the lock table."""
-        return _PACK(*self)
-
-    @staticmethod
-    def unpack(key: bytes) -> Tag:
-        """The tag of a key."""
-        return Tag(*_UNPACK(key))
-
-
-_PACK: Final = struct.Struct(">IIIB").pack
-_UNPACK: Final = struct.Struct(">IIIB").unpack
 
 
 class SessionLocks:

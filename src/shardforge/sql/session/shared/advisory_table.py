@@ -8,9 +8,10 @@ Invariant: no lock is granted before every process has reported or is dead.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -25,6 +26,28 @@ LOCKS_MAX: Final = 1_000_000
 
 Held: TypeAlias = dict[TxnId, dict[bytes, LockStrength]]
 """The locks of a process's sessions. A session is its negated process id."""
+
+
+class Tag(NamedTuple):
+    """The identity of a lock, as pg_locks has it."""
+
+    database: int
+    classid: int
+    objid: int
+    objsubid: int
+
+    def packed(self) -> bytes:
+        """The key in the lock table."""
+        return _PACK(*self)
+
+    @staticmethod
+    def unpack(key: bytes) -> Tag:
+        """The tag of a key."""
+        return Tag(*_UNPACK(key))
+
+
+_PACK: Final = struct.Struct(">IIIB").pack
+_UNPACK: Final = struct.Struct(">IIIB").unpack
 
 
 class _Message(msgspec.Struct, array_like=True, gc=False):

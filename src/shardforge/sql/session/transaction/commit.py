@@ -4,58 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from shardforge.scheduler.yielding import run_to_end
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.resources.advisory import SessionLocks
-from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.state import SessionState
-from shardforge.txn.commit import CommitProcess, unknown_outcome
+from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.lone_change import LoneChange
 
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
-
 DECISION_SECONDS: Final = 1.0
 """How long a commit that is cancelled has to be decided: a majority that is there needs milliseconds."""
-_COMMITTED: Final = Outcome("COMMIT")
 
 
-class ParkedCommit(Parked):
-    """A commit that only hands over the writes. Whatever is special about its end is left to `Session.commit`."""
-
-    def __init__(self, session: Session, transaction: Transaction) -> None:
-        super().__init__()
-        self._session = session
-        self.transaction = transaction
-        self._process: CommitProcess | None = None
-
-    def send(self) -> None:
-        """Take the transaction from the session, and begin to commit it."""
-        self._session.take_back(None)
-        self._process = self._session.coordinator.commit(self.transaction, self.wake)
-
-    def give_up(self) -> None:
-        """The attempt that is under way goes on, but no other follows."""
-        assert self._process is not None, "it was sent"
-        self._process.abandon()
-
-    def try_finish(self) -> Outcome | None:
-        """End the transaction. One that was answered before a majority has it must keep its tables (rule R7)."""
-        return _COMMITTED if self.transaction.committed and run_to_end(self._session.try_conclude) else None
-
-    async def finish(self) -> Outcome | None:
-        """End the transaction, whatever has become of it."""
-        await self._session.commit(parked=self)
-        return _COMMITTED
-
-
-async def decide(instance: Instance, transaction: Transaction, parked: ParkedCommit | None) -> bool:
+async def decide(instance: Instance, transaction: Transaction, parked: Parked | None) -> bool:
     """Commit; whether that was cancelled. It still tells the decision then, or 40003 if there is none in time."""
     cancelled: asyncio.CancelledError | None = None
     try:

@@ -7,13 +7,11 @@ protocol knows whether its statement was alone, and whether the client has heard
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
+from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.txn.coordinator import Isolation
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 T = TypeVar("T")
 
@@ -21,7 +19,10 @@ REPETITIONS_MAX: Final = 8
 
 
 async def repeated(
-    session: Session, failure: DatabaseError, take_back: Callable[[], bool], again: Callable[[], Awaitable[T]]
+    session: TransactionControl,
+    failure: DatabaseError,
+    take_back: Callable[[], bool],
+    again: Callable[[], Awaitable[T]],
 ) -> T:
     """The result of `again`, after a statement or its implicit commit has failed. Raises the error for the client.
 
@@ -42,7 +43,7 @@ async def repeated(
             failure = error
 
 
-def _may_pass(session: Session, failure: DatabaseError) -> bool:
+def _may_pass(session: TransactionControl, failure: DatabaseError) -> bool:
     """A 40001 that a function raises is a QueryError. Without a leader, the client has waited long enough."""
     if not isinstance(failure, TransactionError) or failure.sqlstate != "40001" or isinstance(failure, NoLeaderError):
         return False

@@ -6,17 +6,15 @@ Source: PostgreSQL 15, src/backend/utils/time/snapmgr.c.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.ids import Timestamp
 from shardforge.rpc.questions import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.savepoint import Savepoints
 from shardforge.txn.coordinator import Isolation
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 _IDENTIFIER: Final = re.compile("([0-9A-F]{8})-([0-9A-F]{1,15})-1")
 
@@ -44,10 +42,10 @@ def end_exports(session: SessionState) -> None:
         session.coordinator.snapshots.unpin(session.exported.pop())
 
 
-def check_importing(session: Session) -> None:
+def check_importing(session: SessionState, savepoints: Savepoints) -> None:
     """Raises: 25001 or 0A000 unless the transaction can still take a snapshot, and will keep it."""
     transaction = session.open_transaction
-    if session.savepoints or (transaction is not None and (transaction.has_read or transaction.has_written)):
+    if savepoints or (transaction is not None and (transaction.has_read or transaction.has_written)):
         raise TransactionError("SET TRANSACTION SNAPSHOT must be called before any query", "25001")
     if session.settings.isolation_level is Isolation.READ_COMMITTED:
         message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
@@ -56,9 +54,9 @@ def check_importing(session: Session) -> None:
         raise unsupported("importing a snapshot into a transaction with stale reads")
 
 
-async def adopt(session: Session, identifier: str) -> None:
+async def adopt(session: SessionState, savepoints: Savepoints, identifier: str) -> None:
     """SET TRANSACTION SNAPSHOT. Raises: 22023 unless its exporter still keeps it."""
-    check_importing(session)
+    check_importing(session, savepoints)
     found = _IDENTIFIER.fullmatch(identifier)
     exporter, timestamp = (0, 0) if found is None else (int(found[1], 16), int(found[2], 16))
     database = found and await EXPORTER.ask_home(session.instance, exporter, (exporter, timestamp))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import DeclinedError, run_or_decline, run_to_end
@@ -25,12 +25,10 @@ from shardforge.sql.session.plan_cache.route import REQUEST_BYTES_MAX, Route, St
 from shardforge.sql.session.results.outcome import Outcome, Row, changed_one
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.transaction import commit
+from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.lone_change import LoneChange
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.session import Session
 
 _ANY_NODE: Final = 0
 """An INSERT does its work before it knows its node, so it has one standing for all."""
@@ -47,7 +45,7 @@ def change_in(draft: Draft, change: ChangeByKey, route: Route, ctx: Parameters) 
 class RoutedChange(Parked):
     """Such a statement. Once it is sent, it can be taken back only while it waits for a lock."""
 
-    def __init__(self, session: Session, prepared: Prepared, change: OneRow, params: Sequence[Any]) -> None:
+    def __init__(self, session: TransactionControl, prepared: Prepared, change: OneRow, params: Sequence[Any]) -> None:
         """Raises: 42501."""
         super().__init__()
         self._session = session
@@ -204,9 +202,8 @@ class RoutedChange(Parked):
         if not is_routed_again:
             standing.declined(self._answer.reason)
         try:
-            again = run_or_decline(
-                session.try_run_last if is_routed_again else session.try_run, self._prepared, self._params
-            )
+            try_run = session.runner.try_run_last if is_routed_again else session.runner.try_run
+            again = run_or_decline(try_run, self._prepared, self._params)
         except DeclinedError:
             return None
         if isinstance(again, RoutedChange):

@@ -21,12 +21,12 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.fastpath.routing import messages
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange, change_in
-from shardforge.sql.session.fastpath.routing.messages import UNKNOWN_PLAN, AddRow, PlanText, RunPlan
+from shardforge.sql.session.fastpath.routing.messages import AddRow, PlanText, RunPlan
 from shardforge.sql.session.fastpath.routing.stand_ins import ELSEWHERE, GuestCatalog, GuestSettings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import Recent
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.route import RESULT_BYTES_MAX, Signature
+from shardforge.sql.session.plan_cache.route import RESULT_BYTES_MAX, UNKNOWN_PLAN, Signature
 from shardforge.sql.session.preparing.lookup import Request
 from shardforge.sql.session.preparing.shared_plans import prepare_shared
 from shardforge.sql.session.process import NO_ORIGIN

@@ -9,8 +9,6 @@ import msgspec
 
 from shardforge.shard.state.command import KeyValue
 
-UNKNOWN_PLAN: Final = 2
-"""After a decline for this reason, the next call has the text again."""
 FILTERED: Final = b"\0"
 """The result of a change whose row exists, but fails the condition."""
 

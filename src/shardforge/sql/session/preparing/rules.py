@@ -1,0 +1,237 @@
+"""Statements on relations with rules: the statements that take their place, one after the other.
+
+An INSERT comes before the actions of its rules, an UPDATE or DELETE behind them. Each of them sees what those before it
+have done. Actions have the rights of the relation's owner; for the statement's own expressions the user's count.
+Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (RewriteQuery, fireRules), src/backend/tcop/pquery.c
+(PortalRunMulti).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final, Protocol
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.dml.returning import row_aliases
+from shardforge.sql.bind.dml.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
+from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.tree import OutputColumn, Query
+from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import parse_expression
+from shardforge.sql.parse.statements import parse_query
+from shardforge.sql.session.plan_cache.prepared import Prepared, Step
+from shardforge.sql.stored.rules import (
+    ROWS,
+    StatementRows,
+    joined,
+    names_rows,
+    of_rows,
+    replaced,
+    select,
+    subquery,
+    target,
+    with_names,
+    with_typed_values,
+    without_rules,
+)
+
+Node = dict[str, Any]
+_EVENTS: Final = {"InsertStmt": INSERT, "UpdateStmt": UPDATE, "DeleteStmt": DELETE}
+_WORDS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
+_RIGHTS: Final = {INSERT: "a", UPDATE: "w", DELETE: "d"}
+
+
+class Prepare(Protocol):
+    """Prepares one of the statements, whose rules are applied too, but not those `inside` of which it is an action."""
+
+    def __call__(self, node: Node, types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared: ...
+
+
+def rules_for(catalog: CatalogSnapshot, node: Node, path: Sequence[str], *, replica: bool) -> Ruled | None:
+    """The rules that hold for a statement; None: there are none."""
+    kind, inner = next(iter(node.items()))
+    event = _EVENTS.get(kind)
+    if event is None or "unruled" in inner["relation"]:
+        return None
+    schema = inner["relation"].get("schemaname")
+    if schema is not None and schema != "pg_temp" and catalog.schema_by_name(schema) is None:
+        return None
+    found = catalog.relation(schema, inner["relation"]["relname"], path)
+    if not isinstance(found, Table | View):
+        return None
+    for relation in changed_relations(catalog, found, event) if "onConflictClause" in inner else ():
+        rules = enabled(relation.rules, event, replica=replica)
+        if any(rule.actions for rule in rules) or any(rule.event == UPDATE for rule in relation.rules):
+            message = "INSERT with ON CONFLICT clause cannot be used with table that has INSERT or UPDATE rules"
+            raise QueryError(message, "0A000")
+    return rules_due(catalog, found, inner["relation"], event, replica=replica)
+
+
+class _Rewriting:
+    """The rules applied to one statement."""
+
+    def __init__(self, ruled: Ruled, node: Node, environment: BindEnvironment) -> None:
+        self._relation, self._event, self._rules, self._views = ruled
+        for view in self._views:
+            written_below(environment.catalog, view, _WORDS[self._event])
+        self._environment = environment
+        self._rows = StatementRows(environment.catalog, ruled, node, self._width)
+        self._node = node
+        self.kind, self.inner = next(iter(node.items()))
+
+    def _width(self, source: Node) -> int:
+        """How many columns a SELECT has."""
+        types = list(self._environment.parameter_types)
+        query = {"SelectStmt": self._rows.with_ctes(source)}
+        bound = bind_statement(query, replace(self._environment, parameter_types=types))
+        assert isinstance(bound, Query), "it is a SELECT"
+        return len(bound.outputs)
+
+    def ask(self) -> tuple[Need, ...]:
+        """Learn the types of the parameters, and the rights that the statement takes itself."""
+        needs, right = self._environment.needs, _RIGHTS[self._event]
+        bind_statement({"SelectStmt": self._rows.asked()}, self._environment)
+        self._ask_back()
+        levels = (*self._views, self._relation)
+        needs.relation(levels[0].id, right)
+        for view, below in zip(self._views, levels[1:], strict=True):
+            with needs.in_view(view):
+                needs.relation(below.id, right)
+        return needs.listed()
+
+    def _ask_back(self) -> None:
+        """The same for RETURNING, which cannot name the old and the new row here. Raises: 0A000."""
+        query = self._rows.asked_back()
+        if query is None:
+            return
+        try:
+            bind_statement({"SelectStmt": query}, self._environment)
+        except QueryError as error:
+            unknown = error.sqlstate in ("42P01", "42703")
+            if unknown and row_aliases(Scope(Shared(self._environment)), self.inner["returningClause"]):
+                raise unsupported("OLD and NEW in RETURNING on a relation with rules") from None
+            raise
+
+    def actions(self, rule: Rule) -> list[Node]:
+        """The statements that a rule runs."""
+        sides = ("new",) if self._event == INSERT else ("old",) if self._event == DELETE else ("old", "new")
+        conditions: list[Node] = []
+        if rule.condition is not None:
+            conditions = [replaced(parse_expression(rule.condition), self._relation, of_rows, sides)]
+        found = []
+        for text in rule.actions:
+            action = replaced(with_names(parse_query(text)), self._relation, of_rows, sides)
+            action = with_typed_values(self._environment.catalog, self._environment.search_path, action)
+            once = self._rows.single if self._event == INSERT else not self._rows.has_conditions
+            rows = None if once and not conditions and not names_rows(action) else self._rows.rows()
+            ((kind, made),) = joined(action, rows, conditions).items()
+            found.append({kind: made if kind == "NotifyStmt" else self._rows.with_ctes(made)})
+        return found
+
+    def original(self) -> Node | None:
+        """The statement itself, for the rows that no rule takes over; None: it is not carried out."""
+        if any(rule.replaces for rule in self._rules):
+            return None
+        taken = [rule.condition for rule in self._rules if rule.instead and rule.condition is not None]
+        if not taken:
+            return without_rules(self._node, self._relation)
+        if isinstance(self._relation, View) and not self._relation.fires_instead(self._event):
+            reason = "Views with conditional DO INSTEAD rules are not automatically updatable."
+            raise refusal(self._relation, _WORDS[self._event], reason)
+        value = of_rows if self._event == INSERT else self._rows.value
+        left = [
+            {
+                "BooleanTest": {
+                    "arg": replaced(parse_expression(one), self._relation, value),
+                    "booltesttype": "IS_NOT_TRUE",
+                }
+            }
+            for one in taken
+        ]
+        if self._event != INSERT:
+            given = [self.inner["whereClause"]] if "whereClause" in self.inner else []
+            parts = [*given, *left]
+            where = parts[0] if len(parts) == 1 else {"BoolExpr": {"boolop": "AND_EXPR", "args": parts}}
+            limited = {**self.inner, "relation": self._rows.range_var(), "whereClause": where}
+            return without_rules({self.kind: limited}, self._relation)
+        names = self._rows.writable()
+        values = [target(of_rows("new", own), name) for name, own in names.items()]
+        source = select(values, [subquery(self._rows.rows(), ROWS)], left)
+        cols = [{"ResTarget": {"name": name}} for name in names]
+        kept = {**self.inner, "cols": cols, "selectStmt": {"SelectStmt": source}}
+        return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
+
+    def returning(self, action: Node, *, answers: bool) -> Node:
+        """An action of INSTEAD that answers the statement's RETURNING, or nothing."""
+        ((kind, inner),) = action.items()
+        wanted = self.inner.get("returningClause")
+        if "returningClause" not in inner:
+            return action
+        if wanted is None or not answers:
+            return {kind: {key: value for key, value in inner.items() if key != "returningClause"}}
+        return {kind: {**inner, "returningClause": {"exprs": self._rows.returned(wanted["exprs"], inner)}}}
+
+    def answers(self) -> Rule | None:
+        """The rule that answers RETURNING. Raises: 0A000 when there is none."""
+        found = next((rule for rule in self._rules if rule.replaces and any(map(_returns, rule.actions))), None)
+        if found is None and "returningClause" in self.inner:
+            word = _WORDS[self._event]
+            raise QueryError(
+                f'cannot perform {word} RETURNING on relation "{self._relation.name}"',
+                "0A000",
+                hint=f"You need an unconditional ON {word} DO INSTEAD rule with a RETURNING clause.",
+            )
+        return found
+
+
+def _returns(action: str) -> bool:
+    return "returningClause" in next(iter(parse_query(action).values()))
+
+
+def prepare(
+    ruled: Ruled, node: Node, environment: BindEnvironment, make: Prepare, inside: frozenset[tuple[int, str]]
+) -> tuple[tuple[Step, ...], tuple[Need, ...], tuple[OutputColumn, ...] | None]:
+    """(the statements, the rights that it takes besides theirs, the columns that it returns). Raises: 42P17, 0A000."""
+    relation, event, rules, _ = ruled
+    if (relation.id, event) in inside:
+        raise QueryError(f'infinite recursion detected in rules for relation "{relation.name}"', "42P17")
+    inside = inside | {(relation.id, event)}
+    rewriting = _Rewriting(ruled, node, environment)
+    needs = rewriting.ask()
+    types = [oid or 0 for oid in environment.parameter_types]
+    original = rewriting.original()
+    takes_over = any(rule.instead for rule in rules)
+    answering = rewriting.answers() if takes_over else None
+    steps: list[Step] = []
+    for rule in rules:
+        for action in rewriting.actions(rule):
+            kind = next(iter(action))
+            if original is None:
+                action = rewriting.returning(action, answers=rule is answering)
+            counts = original is None and rule.instead and kind == rewriting.kind
+            steps.append(Step(_as_owner(make(action, types, inside), relation, rule), counts))
+    if "withClause" in rewriting.inner and len(steps) + (original is not None) > 1:
+        message = "WITH cannot be used in a query that is rewritten by rules into multiple queries"
+        raise QueryError(message, "0A000")
+    if original is not None:
+        itself = Step(make(original, types, inside), counts=True)
+        steps = [itself, *steps] if event == INSERT else [*steps, itself]
+        return tuple(steps), needs, itself.prepared.columns
+    columns = next((step.prepared.columns for step in steps if step.counts and step.prepared.columns), None)
+    return tuple(steps), needs, columns
+
+
+def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
+    """An action that takes the owner's rights on what the rule names. For all else the user's go on counting."""
+    named = {relation.id, *rule.depends_on}
+    needs = tuple(
+        need._replace(role=relation.owner) if need.kind == "r" and not need.role and need.oid in named else need
+        for need in action.needs
+    )
+    steps = action.steps and tuple(replace(s, prepared=_as_owner(s.prepared, relation, rule)) for s in action.steps)
+    return replace(action, needs=needs, steps=steps)

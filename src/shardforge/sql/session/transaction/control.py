@@ -1,0 +1,240 @@
+"""The end of a session's transaction: COMMIT, ROLLBACK, and what a failed statement leaves of it.
+
+`SessionState` begins a transaction when a statement needs one. `TransactionControl` ends it, and gives up all that
+the session has held for it: table locks, advisory locks, cursors, savepoints and local settings.
+
+Invariant: after `fail`, the session is idle and its transaction holds nothing, or the session is in a failed block.
+A failed block holds only the locks of what a savepoint could still bring back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Any, Final
+
+from shardforge.errors import DatabaseError, TransactionError
+from shardforge.scheduler.cleanup import followed_by, undone_by
+from shardforge.scheduler.yielding import preemptible, run_to_end
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Origin
+from shardforge.sql.session.resources.advisory import SessionLocks
+from shardforge.sql.session.resources.large_objects import LargeObjects
+from shardforge.sql.session.results.cursors import end_cursors
+from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.parked import Parked
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction import commit, on_commit, shared_snapshots
+from shardforge.sql.session.transaction.savepoint import Savepoints
+from shardforge.sql.session.transaction.timeout import TransactionTimer
+from shardforge.txn.commit import CommitProcess
+from shardforge.txn.coordinator import Transaction
+
+_COMMITTED: Final = Outcome("COMMIT")
+_TRANSACTION_ENDS: Final = {"TRANS_STMT_COMMIT", "TRANS_STMT_ROLLBACK", "TRANS_STMT_ROLLBACK_TO", "TRANS_STMT_PREPARE"}
+
+
+class TransactionControl(SessionState):
+    """A session that can end its transactions. `Session` adds the running of statements."""
+
+    def __init__(
+        self, instance: Instance, user: str, database: str, secret: bytes, origin: Origin, settings: Settings
+    ) -> None:
+        process_id = instance.process_ids.take(instance.sessions)
+        super().__init__(instance, process_id, user, database, secret, origin, settings)
+        self.advisory = SessionLocks(self)
+        self.large_objects = LargeObjects(self)
+        self.savepoints = Savepoints(self, self.advisory, self.large_objects)
+        self.timer = TransactionTimer(self)
+
+    def park_commit(self) -> Parked | None:
+        """The commit of what is open, if it only has to hand over writes. None: it takes `commit`."""
+        transaction = self._transaction
+        if transaction is None or not transaction.has_written or not self.commits_plainly:
+            return None
+        return ParkedCommit(self, transaction)
+
+    def try_conclude(self) -> bool:
+        """End a transaction whose parked commit has succeeded. False: `commit` has to wait for the rest of that."""
+        self._reset(committed=True)
+        if self.advisory.transactional or self.channels.deliveries or self._gives_back():
+            return False
+        self.advisory.journal.clear()
+        self.has_lasting_effects = True
+        self.instance.telemetry.committed(self.database)
+        return True
+
+    def conclude_alone(self) -> None:
+        """A `RoutedChange` is committed. If one of its functions has begun a transaction, that ends as usual."""
+        self.has_lasting_effects = True
+        if self._transaction is None:
+            self._reset(committed=True)
+            self.instance.telemetry.committed(self.database)
+
+    async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
+        """Commit what is open and end the block; False when the block had failed and was rolled back instead.
+
+        `midway`: the statement goes on afterwards, so a cancellation that comes too late for the commit is raised.
+        `parked`: the commit has begun.
+        """
+        if self.status == "E":
+            await self.rollback()
+            return False
+        transaction, self._transaction = self._transaction if parked is None else parked.transaction, None
+        cancelled = False
+        logged: Revision | None = None
+        failure: BaseException | None = None
+        try:
+            plain = parked is not None or self.commits_plainly
+            if not plain and not await preemptible(on_commit.before_commit(self, transaction)):
+                await self._ended(committed=False)
+                return True
+            if transaction is not None:
+                if self.overlay is not None:
+                    logged = await self.instance.catalog.publisher.log(transaction, self.overlay, self.lock_owner)
+                cancelled = await commit.decide(self.instance, transaction, parked)
+        except BaseException as error:  # noqa: BLE001 - it is raised again
+            failure = error
+        if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
+            commit.finish_in_background(self, transaction, logged, self.advisory, self.runner.drop_temporary)
+        if failure is not None:
+            if transaction is not None and isinstance(failure, DatabaseError):
+                failure = await undone_by(transaction.cause_of(failure), partial(self._abandon, transaction))
+            await self._abandon(transaction)
+            raise failure
+        announcement = None
+        if transaction is not None:
+            self.has_lasting_effects = True
+            self.instance.telemetry.committed(self.database)
+            if logged is not None and not transaction.undecided:
+                announcement = commit.publish(self, transaction, logged)
+        if (await commit.conclude(announcement, self._ended) or cancelled) and midway:
+            raise asyncio.CancelledError
+        return True
+
+    async def _abandon(self, transaction: Transaction | None) -> None:
+        """The tables are unlocked also if this is cancelled while other processes give up the transaction's rows."""
+        if transaction is None:
+            await self._ended(committed=False)
+        else:
+            await followed_by(transaction.rollback(), partial(self._ended, committed=False))
+
+    async def rollback(self) -> None:
+        """Roll back what is open and end the block."""
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            self.instance.telemetry.rolled_back(self.database)
+        await self._abandon(transaction)
+
+    def _reset(self, *, committed: bool) -> None:
+        """The part of a transaction's end that never waits. It may be repeated."""
+        self.status = "I"
+        self.overlay = None
+        self.routines.bound = None
+        self.numbered_us = 0
+        self.savepoints.clear()
+        if self.exported:
+            shared_snapshots.end_exports(self)
+        self._unlock()
+        if self.channels.changed:
+            self.channels.transaction_ended(committed=committed)
+        if self.stale is not None:
+            self.stale.ended()
+        self.settings.end_transaction(committed=committed)
+        if self.settings.transaction_timeout_ms:  # a script or a procedure goes on with the next transaction
+            self.timer.restart()
+        if self._context is not None:
+            self._context.transaction_ended()
+        self.adopt_transaction_defaults()
+
+    async def _ended(self, *, committed: bool) -> None:
+        self._reset(committed=committed)
+        if self.advisory.transactional:
+            await self.advisory.rollback_to(0)
+        self.advisory.journal.clear()
+        if self.cursors:
+            await end_cursors(self.cursors, committed=committed)
+        if self.channels.deliveries:
+            await self.channels.delivered()
+        if self._gives_back():
+            await commit.given_back(self)
+
+    def _gives_back(self) -> bool:
+        return self.lock_owner.releasing is not None or bool(self.sequences.spares.by_storage)
+
+    def _unlock(self) -> None:
+        """Give back the tables that the transaction has locked, and close its large objects."""
+        if self.lock_owner.held:
+            self.instance.catalog.locks.release_all(self.lock_owner)
+        if self.large_objects.opened:
+            self.large_objects.close_since(frozenset())
+
+    async def finish_implicit(self) -> None:
+        """Commit the implicit transaction, if no BEGIN has been given."""
+        if self.has_implicit_transaction:
+            await self.commit()
+
+    async def cause_of(self, error: DatabaseError) -> DatabaseError:
+        """The error to tell for a statement that has failed. It is asked before `fail`."""
+        return error if self._transaction is None else await self._transaction.cause_of(error)
+
+    async def fail(self) -> None:
+        """A statement has failed: the block, or the implicit transaction, can only be rolled back."""
+        if self.status == "I":
+            await self.rollback()
+            return
+        failed_before, self.status = self.status == "E", "E"
+        if failed_before:
+            return
+        if self.savepoints:
+            await self.savepoints.fail()
+            return
+        self.timer.stop()
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            await transaction.rollback()
+            self.instance.telemetry.rolled_back(self.database)
+        self._unlock()
+        await self.advisory.rollback_to(0)
+        await commit.given_back(self)
+
+
+class ParkedCommit(Parked):
+    """A commit that only hands over the writes. `TransactionControl.commit` takes over if its end has to wait."""
+
+    def __init__(self, session: TransactionControl, transaction: Transaction) -> None:
+        super().__init__()
+        self._session = session
+        self.transaction = transaction
+        self._process: CommitProcess | None = None
+
+    def send(self) -> None:
+        """Take the transaction from the session, and begin to commit it."""
+        self._session.take_back(None)
+        self._process = self._session.coordinator.commit(self.transaction, self.wake)
+
+    def give_up(self) -> None:
+        """The attempt that is under way goes on, but no other follows."""
+        assert self._process is not None, "it was sent"
+        self._process.abandon()
+
+    def try_finish(self) -> Outcome | None:
+        """End the transaction. One that was answered before a majority has it must keep its tables (rule R7)."""
+        return _COMMITTED if self.transaction.committed and run_to_end(self._session.try_conclude) else None
+
+    async def finish(self) -> Outcome | None:
+        """End the transaction, whatever has become of it."""
+        await self._session.commit(parked=self)
+        return _COMMITTED
+
+
+def check_failed_block(session: SessionState, node: dict[str, Any] | None) -> None:
+    """Raise 25P02 in a failed block, unless the statement ends the block or rolls back to a savepoint.
+
+    `node` is the statement's tree, or None for a request that has no tree and is always refused there.
+    """
+    if session.status == "E" and (node or {}).get("TransactionStmt", {}).get("kind") not in _TRANSACTION_ENDS:
+        message = "current transaction is aborted, commands ignored until end of transaction block"
+        raise TransactionError(message, "25P02")
