@@ -256,7 +256,7 @@ class Routines:
             except BaseException:
                 results.close()
                 raise
-            return results.settled()
+            return results.completed()
         signal = await block(frame, body.block)
         if body.result == oids.VOID:
             return ""

@@ -328,7 +328,7 @@ async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
     try:
         as_result = _as_result(frame, found.columns)
         for rows in batches_of(found.rows):
-            results.add(map(as_result, each(rows)))
+            results.extend(map(as_result, each(rows)))
     finally:
         let_go(found.rows)
     frame.count = len(found.rows)

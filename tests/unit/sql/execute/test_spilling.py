@@ -7,7 +7,10 @@ from pathlib import Path
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.execute.spilling.row_files import KeptRows, RowFile
+from shardforge.scheduler.budget import Budget
+from shardforge.sql.execute.spilling.accounts import Account, Allowance
+from shardforge.sql.execute.spilling.row_files import RowFile
+from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.types.values import Array, Interval, Jsonb, Record
 from shardforge.storage.spill import SpillSpace
 from tests.asynchronous import given_by
@@ -177,24 +180,40 @@ def test_a_file_has_no_name_that_a_crash_could_leave(tmp_path):
     assert space.used == 0
 
 
-def test_kept_rows_are_found_by_number():
-    class Full:
-        """An account without any room."""
-
-        def __init__(self):
-            self.file = SpillSpace().file
-
-        def keep(self, rows):
-            return False
-
-        def release(self):
-            pass
-
-    kept = KeptRows(Full())
+def test_the_rows_of_a_spool_are_found_by_number():
+    kept = Spool(Account(Allowance(0, Budget(), SpillSpace())))
     for start in range(0, 10_000, 100):
         kept.add([(number, str(number)) for number in range(start, start + 100)])
-    rows = kept.as_sequence()
+    rows = kept.for_random_access()
+    assert kept.on_disk
     assert len(rows) == 10_000
     for number in random.Random(1).choices(range(10_000), k=300):
         assert rows[number] == (number, str(number))
     assert [number for number, _ in rows[9990:]] == list(range(9990, 10_000))
+
+
+@pytest.mark.parametrize("limit", [0, 3_000_000, 1 << 40])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_spool_is_a_list_wherever_its_items_lie(limit, seed):
+    """The items are so wide that the file is written again and again, and every fifth write fails."""
+    dice, space, expected = random.Random(seed), SpillSpace(), []
+    space.lacks_space = lambda: dice.random() < 0.2
+    spool = Spool(Account(Allowance(limit, Budget(), space)))
+    for _ in range(40):
+        more = [f"{dice.random():<2000}" for _ in range(dice.choice([0, 1, 70, 400]))]
+        expected += more
+        try:
+            dice.choice([spool.add, spool.extend])(more)
+        except DatabaseError:
+            assert len(spool) >= len(expected) - len(more), "a failed write loses nothing that was there"
+            del expected[len(spool) :]
+        if dice.random() < 0.3:
+            del expected[max(len(expected) - dice.choice([1, 100, 500]), 0) :]
+            spool.truncate(len(expected))
+        start = dice.randint(0, len(expected))
+        assert spool[start : start + 300] == expected[start : start + 300]
+        assert spool[start : max(start - 300, 0) : -1] == expected[start : max(start - 300, 0) : -1]
+    space.lacks_space = lambda: False
+    assert list(spool) == list(spool.for_random_access()) == expected
+    assert [item for batch in spool.batches() for item in batch] == expected
+    assert spool.on_disk == (limit < 1 << 40)

@@ -25,7 +25,7 @@ from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_
 from shardforge.sql.execute.fastpath.row_functions import insert_function
 from shardforge.sql.execute.operators.basic import ValuesScan, spooled
 from shardforge.sql.execute.rows import may_wait, may_write
-from shardforge.sql.execute.spilling.row_files import KeptRows
+from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan import nodes
 from shardforge.txn.statement_locks import keep_referenced
 
@@ -325,7 +325,7 @@ class _Inserted(Cursor):
             run.transaction.writes.hide()
         if insert._keep_apart:
             # Rows that this statement adds must not turn up in what it reads, nor be added again after a Restart.
-            kept = KeptRows(self._account)
+            kept = Spool(self._account)
             while (batch := await self._source.next(ALL_ROWS)) is not None:
                 kept.add(batch)
             self._source.close()
@@ -336,9 +336,9 @@ class _Inserted(Cursor):
         self._account.close()
 
 
-def _batches_of(kept: KeptRows) -> Iterator[list[Row]]:
+def _batches_of(kept: Spool) -> Iterator[list[Row]]:
     """The generator holds the rows, which are freed when their owner goes."""
-    yield from kept
+    yield from kept.batches()
 
 
 def reads_table(node: nodes.Node, table: int) -> bool:

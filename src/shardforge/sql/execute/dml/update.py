@@ -29,8 +29,8 @@ from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import may_wait, may_write
-from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
+from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
@@ -126,17 +126,17 @@ class LockedSource:
     async def _each_of_many(self, first: list[Row], source: Cursor, run: Run, change: ChangePortion) -> int:
         count = 0
         with Account(run) as account:
-            kept = KeptRows(account)
+            kept = Spool(account)
             await self._lock_all(first, source, run, kept)
             source.close()
-            for batch in kept:
+            for batch in kept.batches():
                 for portion in portions(batch):
                     found = await self._again(portion, run)
                     await change(found, run)
                     count += len(found)
         return count
 
-    async def _lock_all(self, batch: list[Row], source: Cursor, run: Run, kept: KeptRows) -> None:
+    async def _lock_all(self, batch: list[Row], source: Cursor, run: Run, kept: Spool) -> None:
         """Lock the batch and the source's other rows. Raises: Restart.
 
         `kept` gets (key, row) of each once, or only (key,) where the table has all of the row.

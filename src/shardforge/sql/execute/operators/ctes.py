@@ -20,8 +20,8 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import row_key_function
-from shardforge.sql.execute.spilling.row_files import KeptRows
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
+from shardforge.sql.execute.spilling.spool import Spool
 
 T = TypeVar("T")
 
@@ -95,7 +95,7 @@ class CteRows:
         self._run = run
         self._memo = run.memo
         self._account = Account(run)
-        self.kept = KeptRows(self._account)
+        self.kept = Spool(self._account)
         self._source: Cursor | None = cte.plan.open(run) if cte.step is None else _Recursion(cte, cte.step, run)
         self._failure: QueryError | None = None
 
@@ -121,7 +121,7 @@ class CteRows:
         """All batches."""
         while await self.more(ALL_ROWS) is not None:
             yield_point()
-        return self.kept
+        return self.kept.batches()
 
     def close(self) -> None:
         """Give back what the query and its rows hold."""
@@ -167,8 +167,8 @@ class _Recursion(Cursor):
         self._seen = None if cte.union_all else SeenKeys(run.allowance())
         self._accounts = [Account(run)]
         """The accounts of the working table that is read, and of the one that is made."""
-        self._last: KeptRows | None = None
-        self._working = KeptRows(self._accounts[0])
+        self._last: Spool | None = None
+        self._working = Spool(self._accounts[0])
         self._source: Cursor | None = None
         self._memo: dict[Any, Any] = {}
 
@@ -179,7 +179,7 @@ class _Recursion(Cursor):
                 self._memo = dict(run.memo)  # what inner queries remember is of this working table
                 self._source = (self._cte.plan if self._last is None else self._step).open(run)
             if self._last is not None:
-                run.ctes[name] = self._last
+                run.ctes[name] = self._last.batches()
             try:
                 batch = await _next(self._source, goal, run, self._memo)
             finally:
@@ -193,11 +193,11 @@ class _Recursion(Cursor):
             self._source = None
             if len(self._accounts) > 1:
                 self._accounts.pop(0).close()
-            if not self._working.count:
+            if not self._working:
                 return None
             yield_point()
             self._accounts.append(Account(run))
-            self._last, self._working = self._working, KeptRows(self._accounts[-1])
+            self._last, self._working = self._working, Spool(self._accounts[-1])
 
     def _fresh(self, rows: list[Row]) -> list[Row]:
         if self._seen is None:
@@ -244,12 +244,12 @@ class _CteReader(Staged):
                 self.ended = True
                 return self._picked(given, 0)
             rows = self._rows = self._run.memo[self._name]
-        if self._taken < rows.kept.count:
+        if self._taken < len(rows.kept):
             self.ended = True
             return self._picked(await rows.all(), self._taken)
         batch = await rows.more(goal)
         self.ended = batch is None
-        self._taken = rows.kept.count
+        self._taken = len(rows.kept)
         return self._picked([batch or []], 0)
 
     def _picked(self, batches: Iterable[list[Row]], skip: int) -> Iterator[list[Row]]:

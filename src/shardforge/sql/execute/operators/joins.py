@@ -22,8 +22,9 @@ from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.rows import has_effects, join_keys_function, key_takes_room
-from shardforge.sql.execute.spilling.row_files import KeptRows, Parts, RowFile
+from shardforge.sql.execute.spilling.row_files import Parts, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
+from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan.comparisons import without_relabel
 
 PROBE_ROWS = 64
@@ -158,7 +159,7 @@ class _Join(Operator):
             if out := [nulls + right for right in some if id(right) not in met.ids]:
                 yield out
 
-    def _on_disk(self, lefts: RowFile, rights: RowFile, run: Run) -> Iterator[list[Row]]:
+    def _on_disk(self, lefts: RowFile, rights: Iterable[list[Row]], run: Run) -> Iterator[list[Row]]:
         """Join two files: all of the left one with as much of the right one as fits into memory, and so on."""
         kind, has_met = self._kind, bytearray(lefts.count)
         for table in self._tables(rights, run):
@@ -191,7 +192,7 @@ class _Join(Operator):
                 ]
                 at += len(batch)
 
-    def _tables(self, rights: RowFile, run: Run) -> Iterator[Table]:
+    def _tables(self, rights: Iterable[list[Row]], run: Run) -> Iterator[Table]:
         table: Table = {}
         with Account(run) as account:
             for batch in rights:
@@ -436,7 +437,7 @@ class _Looped(Staged):
         self._lefts = self.hold(join.as_needed(lefts, run))
         self._run = run
         self._account = self.hold(Account(run))
-        self._kept = KeptRows(self._account)
+        self._kept = Spool(self._account)
         self._rights: Sequence[Row] | None = None
         self._met = _Met()
 
@@ -447,18 +448,18 @@ class _Looped(Staged):
             while (some := await source.next(ALL_ROWS)) is not None:
                 kept.add(some)
             source.close()
-            if kept.file is not None:
+            if kept.on_disk:
                 lefts = RowFile(self._account.file())
                 while (some := await self._lefts.next(ALL_ROWS)) is not None:
                     lefts.add(some)
                 self.ended = True
-                return join._on_disk(lefts, kept.file, run)
-            self._rights = kept.as_sequence()
+                return join._on_disk(lefts, kept.batches(), run)
+            self._rights = kept.for_random_access()
         batch = await self._lefts.next(goal_of_left(goal, run))
         if batch is not None:
             return join._tried(batch, self._rights, run, self._met)
         self.ended = True
-        return join._alone(kept if join._kind == "full" else (), self._met)
+        return join._alone(kept.batches() if join._kind == "full" else (), self._met)
 
 
 class _Lateral(Cursor):

@@ -25,7 +25,7 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.sorting import Order, order_key
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
-from shardforge.sql.execute.spilling.row_files import KeptRows
+from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.functions.aggregates.window import Partition, window_function
 
 BOUNDS_BYTES: Final = 16
@@ -159,34 +159,34 @@ class Window(Operator):
         """The rows with their new values."""
         for kept in self._partitions(found, run, partitions):
             yield_point()
-            if kept.count > BATCH_ROWS:
-                partitions.keep_bytes(kept.count * BOUNDS_BYTES * (1 + len(self._calls)))
+            if len(kept) > BATCH_ROWS:
+                partitions.keep_bytes(len(kept) * BOUNDS_BYTES * (1 + len(self._calls)))
             yield from self._of_partition(kept, run)
             del kept  # or it would stay while the next one is read
             partitions.release()
 
-    def _of_partition(self, kept: KeptRows, run: Run) -> Iterator[list[Row]]:
-        rows = kept.as_sequence()
+    def _of_partition(self, kept: Spool, run: Run) -> Iterator[list[Row]]:
+        rows = kept.for_random_access()
         peers = Peers([order(row, run) for order in self._order] for row in rows)
         results = [iter(compute(rows, peers, run)) for compute in self._calls]
-        portions: Iterable[Sequence[Row]] = (rows,) if kept.count <= BATCH_ROWS else chunks(rows)
-        for portion in portions if kept.file is None else kept.file:
+        portions: Iterable[Sequence[Row]] = (rows,) if len(rows) <= BATCH_ROWS else chunks(rows)
+        for portion in kept.batches() if kept.on_disk else portions:
             yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
 
-    def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[KeptRows]:
+    def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Spool]:
         """The rows of one partition after the other, in their order."""
         where = account if found.on_disk else None
-        kept, last = KeptRows(where), None
+        kept, last = Spool(where), None
         for batch in found.ordered():
             start = 0
             for at, key in enumerate(self._partition(row, run) for row in batch) if self._partition else ():
-                if key != last and (kept.count or at > start):
+                if key != last and (kept or at > start):
                     kept.add(batch[start:at])
                     yield kept
-                    kept, start = KeptRows(where), at
+                    kept, start = Spool(where), at
                 last = key
             kept.add(batch[start:])
-        if kept.count:
+        if kept:
             yield kept
 
 

@@ -1,6 +1,6 @@
 """Rows that outlast the execution that made them: those of a cursor, of a loop, and of a function that returns a set.
 
-Few rows are a plain list. More have an account of their own, and go to a file as `KeptRows` do. So whoever gets such
+Few rows are a plain list. More are a `Spool` with an account of its own, and may be in a file. So whoever gets such
 rows as a `Sequence` reads them with `batches_of`, and ends with `let_go`.
 """
 
@@ -10,116 +10,82 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import BATCH_ROWS, Account
-from shardforge.sql.execute.spilling.row_files import KeptRows
+from shardforge.sql.execute.spilling.spool import Spool
 
 FEW_ROWS: Final = 16
-"""So many rows are not counted, so that a small result needs no account."""
+"""Up to this number of rows are not counted, so that a small result needs no account."""
 
 
-class HeldRows(Sequence[Any]):
-    """Rows or single values, in their order. They have to be closed, and an iteration over them ends with that."""
+class HeldRows(Spool):
+    """A spool that opens an account of its own once it needs one. It has to be closed, and an iteration ends with that.
 
-    __slots__ = ("_account", "_block", "_closed", "_count", "_first", "_kept", "_last", "_lent", "open_account")
+    The items are rows or single values.
+    """
 
     def __init__(self, open_account: Callable[[], Account]) -> None:
+        super().__init__(None)
         self.open_account = open_account
-        self._account: Account | None = None
-        self._kept: KeptRows | None = None
-        self._count = 0
-        """The number of rows that have gone to `_kept`."""
-        self._last: list[Any] = []
-        """The rows behind these."""
-        self._first = 0
-        self._block: Sequence[Any] = ()
-        """The rows of `_kept` that were read last, from the number `_first` on."""
         self._lent = 0
         """The number of stretches that may still be read."""
         self._closed = False
+        self._freed = False
 
     def append(self, row: Any) -> None:
-        """Add one row at the end. Raises as `add`."""
+        """Add one row at the end. Raises as `extend`."""
         self._last.append(row)
         if len(self._last) > FEW_ROWS:
-            self._keep()
+            self.add([])
 
-    def add(self, rows: Iterable[Any]) -> None:
-        """Add rows at the end. Raises 53100, 53400 and StorageError, after which all rows are lost."""
-        self._last += rows
+    def extend(self, items: Iterable[Any]) -> None:
+        """Add a batch of rows at the end. Raises 53100, 53400 and StorageError, after which all rows are lost."""
+        self._last += items
         if len(self._last) > FEW_ROWS:
-            self._keep()
+            self.add([])
 
-    def _keep(self) -> None:
+    def add(self, batch: list[Any]) -> None:
+        """Add a batch and count it, however short it is. Raises as `extend`."""
+        self._check_intact()
         if self._account is None:
             self._account = self.open_account()
-            self._kept = KeptRows(self._account)
-        kept = self._intact()
-        rows, self._last = self._last, []
-        self._count += len(rows)
         try:
-            kept.add(rows)
-            if kept.file is not None:  # else a later read would have to write, and could lose rows too
-                self._account.file().flush()
+            super().add(batch)
         except BaseException:
             self._free()
             raise
 
-    def _intact(self) -> KeptRows:
-        if self._kept is None:  # a savepoint or a handler has let the session go on after the error
+    def _check_intact(self) -> None:
+        if self._freed:  # a savepoint or a handler has let the session go on after the error
             raise QueryError("rows were lost when a temporary file could not be written", "58030")
-        return self._kept
 
-    def settled(self) -> Sequence[Any]:
-        """All rows are there: a list if they are few, else this."""
+    def completed(self) -> Sequence[Any]:
+        """Return the rows once all have been added: as a plain list if they are few, and as this object otherwise."""
         if self._account is None:
             return self._last
-        self._intact()
+        self._check_intact()
         return self
-
-    def __len__(self) -> int:
-        return self._count + len(self._last)
-
-    def __getitem__(self, number: Any) -> Any:
-        first, rows = self._block_at(number)
-        return rows[number - first]
 
     def __iter__(self) -> Iterator[Any]:
         try:
-            for rows in self.batches(range(len(self))):
+            for rows in batches_of(self):
                 yield from rows
         finally:
             self.close()
 
-    def _block_at(self, number: int) -> tuple[int, Sequence[Any]]:
-        if number >= self._count:
-            return self._count, self._last
-        if not 0 <= number - self._first < len(self._block):
-            self._first, self._block = self._intact().block_at(number)
-        return self._first, self._block
-
-    def batches(self, numbers: range) -> Iterator[Sequence[Any]]:
-        """The rows with these numbers, which go up or down by one."""
-        while numbers:
-            first, rows = self._block_at(numbers[0])
-            at = numbers[0] - first
-            if numbers.step > 0:
-                some = rows[at : at + len(numbers)]
-            else:
-                some = rows[max(at + 1 - len(numbers), 0) : at + 1][::-1]
-            yield some
-            if numbers := numbers[len(some) :]:
-                yield_point()
+    def _block_at(self, number: int) -> tuple[int, list[Any]]:
+        if number < self._count:
+            self._check_intact()
+        return super()._block_at(number)
 
     def stretch(self, numbers: range, width: int | None) -> Sequence[Any]:
-        """The rows with these numbers, cut to so many columns: a list, unless that could take much memory."""
-        on_disk = self._kept is not None and self._kept.file is not None
-        if len(numbers) > (FEW_ROWS if on_disk else BATCH_ROWS):
+        """The rows with these numbers, cut to `width` columns: a list, unless that could take much memory."""
+        if len(numbers) > (FEW_ROWS if self.on_disk else BATCH_ROWS):
             return Stretch(self, numbers, width)
-        return [row[:width] for rows in self.batches(numbers) for row in rows]
+        return [row[:width] for rows in self.batches_at(numbers) for row in rows]
 
     def lend(self, readers: int) -> None:
-        """So many more readers, or fewer, go on after `close`."""
+        """Add to the number of readers that go on after `close`, or subtract from it."""
         self._lent += readers
         if self._closed and not self._lent:
             self._free()
@@ -131,10 +97,8 @@ class HeldRows(Sequence[Any]):
             self._free()
 
     def _free(self) -> None:
-        self._count += len(self._last)
-        self._kept, self._last, self._block = None, [], ()
-        if self._account is not None:
-            self._account.close()
+        self._freed = True
+        super().close()
 
 
 class Stretch(Sequence[Any]):
@@ -156,7 +120,7 @@ class Stretch(Sequence[Any]):
     def batches(self) -> Iterator[list[Any]]:
         """Its rows. It is closed after the last."""
         try:
-            for rows in self._rows.batches(self._numbers):
+            for rows in self._rows.batches_at(self._numbers):
                 yield [row[: self._width] for row in rows]
         finally:
             self.close()
@@ -171,7 +135,7 @@ class Stretch(Sequence[Any]):
 def batches_of(rows: Sequence[Any]) -> Iterable[Sequence[Any]]:
     """Rows that may be held, some at a time."""
     if type(rows) is HeldRows:
-        return rows.batches(range(len(rows)))
+        return rows.batches_at(range(len(rows)))
     return rows.batches() if type(rows) is Stretch else (rows,)
 
 
@@ -187,11 +151,11 @@ async def gathered(batches: AsyncIterator[list[Any]], open_account: Callable[[],
     rows = HeldRows(open_account)
     try:
         async for batch in batches:
-            rows.add(batch)
+            rows.extend(batch)
     except BaseException:
         rows.close()
         raise
-    return rows.settled()
+    return rows.completed()
 
 
 def mapped(change: Callable[[Any], Any], rows: Sequence[Any]) -> Sequence[Any]:
@@ -201,10 +165,10 @@ def mapped(change: Callable[[Any], Any], rows: Sequence[Any]) -> Sequence[Any]:
     made = HeldRows(rows.open_account)
     try:
         for batch in batches_of(rows):
-            made.add(map(change, each(batch)))
+            made.extend(map(change, each(batch)))
     except BaseException:
         made.close()
         raise
     finally:
         rows.close()
-    return made.settled()
+    return made.completed()

@@ -1,113 +1,192 @@
-"""A list of any length: its first items lie in a file once memory is short, and its last ones in memory.
+"""The one list that overflows into a file. Operators, changes, cursors and functions all keep their rows in it.
 
+    [ the file ] [ batches in memory ] [ the last few items, which are not counted yet ]
+
+The batches stay in memory as long as the spool's account has room. Then all of them go to the file, and the account is
+free for others. From then on, new batches follow them whenever half a megabyte has gathered.
 Invariant: items leave the memory only after they are written. So a full disk or a cancellation loses none, and a
 transaction that goes on from a savepoint still has its deferred checks.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import ROWS, free_later, yield_point
+from shardforge.scheduler.yielding import ROWS, each, free_later, yield_point
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.row_files import BLOCK_ROWS, RowFile
+from shardforge.sql.execute.spilling.sizes import size_of_rows
+from shardforge.storage.spill import WRITE_BYTES
 
 FEW_ITEMS: Final = 250
-"""So many items are not counted, so that a short statement needs no account."""
+"""A list of up to this length is not counted, so that a short statement needs no account."""
+BLOCKS_KEPT: Final = 16
+"""The number of blocks of the file that stay in memory for a reader who jumps back and forth."""
 
 
 class Spool(Sequence[Any]):
-    """Items that can be pickled, best read in their order. It gives its memory and its file back when it is dropped."""
+    """A list of items that can be pickled. It is best read in its order, or near the place of the last read.
 
-    def __init__(self, account: Account) -> None:
+    The account belongs to the caller. Without one the spool never overflows, which suits rows that somebody else has
+    counted already.
+    """
+
+    def __init__(self, account: Account | None) -> None:
         self._account = account
-        self._files: list[RowFile] = []
-        self._starts = [0]
-        """The number of the first item of each file, and then of `_last`."""
-        self._last: list[Any] = Pile()
-        self._counted = 0
-        """So many of `_last` are on the account."""
-        self._first = 0
-        self._block: list[Any] = []
-        """The items that were read from a file last, from the number `_first` on."""
+        self._file: RowFile | None = None
+        self._batches: list[list[Any]] = []
+        self._starts: list[int] = []
+        """The number of the first item of each batch."""
+        self._sizes: list[int] = []
+        """The memory of each batch, or 0 without an account."""
+        self._count = 0
+        """The number of items in the file and in the batches."""
+        self._last: list[Any] = []
+        self._blocks: dict[int, list[Any]] = {}
+        """The blocks of the file that were read last, by their numbers."""
+        self._blocks_max = 1
 
     def __del__(self) -> None:
-        self._account.abandon()
+        if self._count > BLOCK_ROWS:
+            self._drop_batches(0)
 
-    def close(self) -> None:
-        """Give everything back at once. It must not be read any more."""
-        self._starts[-1] = len(self)
-        self._files, self._last, self._block = [], [], []
-        self._account.close()
+    def __len__(self) -> int:
+        return self._count + len(self._last)
+
+    @property
+    def on_disk(self) -> bool:
+        """Whether the spool has overflowed."""
+        return self._file is not None
+
+    # ---- changing --------------------------------------------------------------------------------
+
+    def add(self, batch: list[Any]) -> None:
+        """Add a batch at the end, and count it. The list is kept, not copied. Raises 53100, 53400 and StorageError."""
+        if self._last:
+            batch = self._last + batch
+        size = 0 if self._account is None else size_of_rows(batch)  # it may yield, so nothing has changed yet
+        self._batches.append(batch)
+        self._starts.append(self._count)
+        self._sizes.append(size)
+        self._count, self._last = self._count + len(batch), []
+        if self._file is not None:
+            if sum(self._sizes) >= WRITE_BYTES:
+                self._spill()
+        elif self._account is not None:
+            self._account.keep_bytes(size)
+            if self._account.is_full:
+                self._spill()
+                self._account.release()
 
     def extend(self, items: Iterable[Any]) -> None:
-        """Add items at the end. Raises 53100, 53400 and StorageError."""
+        """Add any number of items at the end. They are counted whenever `ROWS` have gathered. Raises as `add`."""
         left = iter(items)
         while some := list(islice(left, ROWS)):
             self._last += some
-            if len(self._last) - self._counted >= ROWS:
-                new, self._counted = self._last[self._counted :], len(self._last)
-                if not self._account.keep(new):
-                    self._spill()
+            if len(self._last) >= ROWS:
+                self.add([])
                 yield_point()
 
-    def _spill(self) -> None:
-        file = RowFile(self._account.file())
-        for start in range(0, len(self._last), BLOCK_ROWS):
-            file.add(self._last[start : start + BLOCK_ROWS])
-        file.finish()
-        self._account.file().flush()
-        self._files.append(file)
-        self._starts.append(len(self))
-        self._last, self._counted = Pile(), 0
-        self._account.release()
+    def _spill(self) -> RowFile:
+        """Move all batches to the file. If that fails, the spool stays as it was."""
+        assert self._account is not None, "only a spool with an account overflows"
+        file = self._file or RowFile(self._account.file())
+        written = file.count
+        try:
+            for batch, size in zip(self._batches, self._sizes, strict=True):
+                file.add(batch, size)
+            file.finish()
+            self._account.file().flush()
+        except BaseException:
+            file.truncate(written)
+            raise
+        self._file = file
+        self._drop_batches(0)
+        return file
+
+    def _drop_batches(self, kept: int) -> None:
+        """Keep only the first `kept` batches. The others are freed little by little."""
+        if kept < len(self._batches):
+            gone = self._batches[kept:]
+            free_later(gone, weight=(self._count - self._starts[kept]) // len(gone))
+            self._batches = self._batches[:kept]  # a new list, because a reader may still go over the old one
+            del self._starts[kept:], self._sizes[kept:]
 
     def truncate(self, length: int) -> None:
-        """Keep only the first items. The others count until the next spill."""
-        kept = max(length - self._starts[-1], 0)
-        gone = self._last[kept:]
-        del self._last[kept:]
-        free_later(gone)
-        self._counted = min(self._counted, kept)
-        if length < self._starts[-1]:
-            files = bisect_right(self._starts, length - 1)
-            del self._files[files:]
-            self._starts[files:] = [length]
-            self._block = []
+        """Keep only the first `length` items. The others stay on the account until the spool overflows."""
+        del self._last[max(length - self._count, 0) :]
+        if length < self._count:
+            self._drop_batches(bisect_left(self._starts, length))
+            self._count = length
+            if self._batches:
+                self._batches[-1] = self._batches[-1][: length - self._starts[-1]]
+            elif self._file is not None:
+                self._file.truncate(length)
+                self._blocks.clear()
 
-    def __len__(self) -> int:
-        return self._starts[-1] + len(self._last)
+    def close(self) -> None:
+        """Give the memory back and close the account. Only the length may be asked for afterwards."""
+        self._drop_batches(0)
+        self._count, self._file, self._last, self._blocks = len(self), None, [], {}
+        if self._account is not None:
+            self._account.close()
+
+    # ---- reading ---------------------------------------------------------------------------------
+
+    def batches(self) -> Iterable[list[Any]]:
+        """All items of a complete spool, some at a time. The result can be read again and again. Raises as `add`."""
+        if self._last:
+            self.add([])
+        return self._batches if self._file is None else self._spill()
+
+    def batches_at(self, numbers: range) -> Iterator[Sequence[Any]]:
+        """The items with these numbers, which go up or down by one."""
+        while numbers:
+            first, items = self._block_at(numbers[0])
+            at = numbers[0] - first
+            if numbers.step > 0:
+                some = items[at : at + len(numbers)]
+            else:
+                some = items[max(at + 1 - len(numbers), 0) : at + 1][::-1]
+            yield some
+            if numbers := numbers[len(some) :]:
+                yield_point()
+
+    def for_random_access(self) -> Sequence[Any]:
+        """The items of a complete spool, for a reader who jumps around: a plain list, unless they are on disk."""
+        if self._file is not None:
+            self._blocks_max = BLOCKS_KEPT
+            return self
+        if len(self._batches) == 1 and not self._last:
+            return self._batches[0]
+        return Pile(chain(chain.from_iterable(each(self._batches)), self._last))
 
     def __iter__(self) -> Iterator[Any]:
         return chain.from_iterable(_parts(self))
 
     def __getitem__(self, at: Any) -> Any:
-        if not isinstance(at, slice):
-            first, items = self._block_at(at)
-            return items[at - first]
-        start, end, _ = at.indices(len(self))
-        found: list[Any] = []
-        while start < end:
-            first, items = self._block_at(start)
-            found += items[start - first : end - first]
-            start = first + len(items)
-        return found
+        if isinstance(at, slice):
+            return list(chain.from_iterable(self.batches_at(range(len(self))[at])))
+        first, items = self._block_at(at)
+        return items[at - first]
 
     def _block_at(self, number: int) -> tuple[int, list[Any]]:
-        """Some items around the one with this number, behind the number of their first."""
-        starts = self._starts
-        if number >= starts[-1]:
-            return starts[-1], self._last
-        if not 0 <= number - self._first < len(self._block):
-            place = bisect_right(starts, number) - 1
-            block, first = self._files[place].locate(number - starts[place])
-            first += starts[place]
-            self._first, self._block = first, self._files[place].block(block)[: starts[place + 1] - first]
-        return self._first, self._block
+        """Return the batch or block that has the item with this number, behind the number of its first item."""
+        if number >= self._count:
+            return self._count, self._last
+        if self._file is None or number >= self._file.count:
+            place = bisect_right(self._starts, number) - 1
+            return self._starts[place], self._batches[place]
+        block, first = self._file.locate(number)
+        if block not in self._blocks:
+            if len(self._blocks) >= self._blocks_max:
+                del self._blocks[next(iter(self._blocks))]
+            self._blocks[block] = self._file.block(block)
+        return first, self._blocks[block]
 
 
 class Section(Sequence[Any]):

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeVar
-from weakref import WeakSet
+from weakref import WeakSet, finalize
 
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.chunks import Pile
@@ -60,7 +60,9 @@ class Spools:
             yield_point()
         if self._allowance is None:
             self._allowance = Allowance(self._limit, self._budget, self._spill)
-        spool = Spool(Account(self._allowance))
+        account = Account(self._allowance)
+        spool = Spool(account)
+        finalize(spool, account.abandon)  # a list that is dropped gives its memory back before the statement ends
         self._note(spool)
         spool.extend(items)
         spool.extend(left)

@@ -100,7 +100,7 @@ class Cursor:
 
     async def materialize(self) -> None:
         """Fetch everything: a held cursor outlives its transaction."""
-        await self._read(ALL_ROWS, self._rows.add)
+        await self._read(ALL_ROWS, self._rows.extend)
 
     async def _read(self, last: int, take: Callable[[list[Row]], None]) -> None:
         """Have the source's rows taken, up to the one with this number."""
@@ -154,7 +154,7 @@ class Cursor:
             rows: list[Row] = []
             await self._stream(last, rows.extend)
             return self.places.passed(rows)
-        await self._read(last, self._rows.add)
+        await self._read(last, self._rows.extend)
         return self._passing(range(self._position + 1, min(last, self._known) + 1), min(last, self._known + 1))
 
     async def skip(self, count: int | None) -> int:
@@ -179,7 +179,7 @@ class Cursor:
             number = max(self._known + 1 + number, 0)
         if number <= self._position:
             self._require_scroll()
-        await self._read(number, self._rows.add)
+        await self._read(number, self._rows.extend)
         return self._passing(range(max(number, 1), min(number, self._known) + 1), min(number, self._known + 1))
 
     async def relative(self, offset: int) -> Sequence[Row]:
