@@ -21,6 +21,7 @@ PATHS: Final = {
     "index_only_scans": "columns are read from an index's entries, without the rows",
     "row_key_spans": "a search or a union fetches only the rows whose primary keys can pass",
     "index_order": "an index gives the order, in place of a sort",
+    "single_rows": "a LIMIT is dropped where one key is read",
     "merge_append": "the parts of a UNION ALL, and partitions, are read in order and merged",
     "rival_indexes": "a scan changes to another index that turns out to have few entries",
     "rival_plans": "a join under LIMIT changes between reading in order and sorting",

@@ -39,6 +39,8 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
         below = steps.projected(_sort(context, inner.input, Want(rows=taken.rows), top), inner.outputs)
     else:
         below = replace(context.build(inner, Want(rows=taken.rows)), order=0)
+    if _leaves_a_row(limit) and _is_one_key(below) and "single_rows" not in context.off:
+        return below
     return nodes.Limit(
         columns=below.columns,
         rows=max(min(below.rows - skipped, count), 1.0),
@@ -50,6 +52,21 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
         offset=limit.offset,
         ties=ties,
     )
+
+
+def _leaves_a_row(limit: tree.Limit) -> bool:
+    """Whether a LIMIT is sure to let the first row through."""
+    match limit.limit:
+        # The plan cache makes a parameter of a literal LIMIT only if that is 2 or more.
+        case tree.Const(value=int() as count) | tree.Param(expected=count):
+            return count > 0 and limit.offset is None
+    return False
+
+
+def _is_one_key(node: Node) -> bool:
+    while isinstance(node, nodes.Project):
+        node = node.input
+    return isinstance(node, nodes.TableScan) and node.access.single
 
 
 def _count(expression: Expression | None, absent: float) -> float:
