@@ -19,6 +19,7 @@ from shardforge.adapters import logs
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.telemetry.counters import COMPILED
 from tests.e2e.servers import logged_fast_path_failures
+from tests.inprocess import turn_fast_paths_off
 from tests.paths import ROOT
 from tests.peers import run
 from tests.yields import Counting
@@ -119,6 +120,12 @@ def no_fast_path_fails() -> Iterator[None]:
     assert failures.count == before, "a fast path has failed: the captured log has the traceback"
     logged = logged_fast_path_failures()
     assert not logged, "\n".join(logged)
+
+
+@pytest.fixture(params=["off", pytest.param("on", marks=pytest.mark.slow)], ids=["fast paths", "no fast paths"])
+def both_ways(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run a test a second time, with the fast paths off in every session of this process."""
+    turn_fast_paths_off(monkeypatch, request.param)
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ from shardforge.scheduler.yielding import preemptible
 from shardforge.shard.leader.watches import Watcher
 from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.settings.parameters import PARAMETERS
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.txn.coordinator import Coordinator
 
@@ -42,6 +43,12 @@ def session_of(node: Node, *, database: str = "shardforge") -> Session:
     """A new session of the superuser."""
     assert node.instance is not None, "running"
     return Session(node.instance, user="shardforge", database=database)
+
+
+def turn_fast_paths_off(monkeypatch: pytest.MonkeyPatch, value: str = "on") -> None:
+    """Change the default of `shardforge.fast_paths_off` in this process."""
+    name = "shardforge.fast_paths_off"
+    monkeypatch.setitem(PARAMETERS, name, replace(PARAMETERS[name], default=value))
 
 
 def open_feeds(coordinator: Coordinator) -> list[Watcher]:

@@ -23,6 +23,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 from psycopg.pq import DiagnosticField
 
 from bench.servers import beside_postgres, postgres_folder
@@ -211,15 +212,22 @@ def compare(postgres_dsn: str, shardforge_dsn: str, seeds: Sequence[int]) -> Cou
         return comparison.counts
 
 
+def dsn_of(dsn: str, *, fast_paths: bool) -> str:
+    """The connection string of a ShardForge session that has its fast paths on or off."""
+    return make_conninfo(dsn, options=f"-c shardforge.fast_paths_off={not fast_paths}")
+
+
 def main(run: Callable[[str, str, Sequence[int]], Counter[str]], description: str) -> int:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=20_000, help="how many seeds")
+    parser.add_argument("--fast-paths-off", action="store_true", help="ShardForge runs everything the ordinary way")
     arguments = parser.parse_args()
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
     with beside_postgres() as (postgres, shardforge):
-        counts = run(postgres.dsn, shardforge.dsn, range(arguments.first, arguments.first + arguments.count))
+        ours = dsn_of(shardforge.dsn, fast_paths=not arguments.fast_paths_off)
+        counts = run(postgres.dsn, ours, range(arguments.first, arguments.first + arguments.count))
     print(f"-- {counts.pop('combinations')} combinations, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))
     return 1 if counts["differences"] else 0

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from shardforge.sql.execute.executable import Executable
-from shardforge.sql.execute.fastpath import at_once
+from shardforge.sql.execute.fastpath import short_query
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
 
@@ -80,7 +80,7 @@ async def both(session: Session, sql: str, monkeypatch: pytest.MonkeyPatch) -> t
     """The answers with and without the short way."""
     short = await run(session, sql)
     with monkeypatch.context() as patched:
-        patched.setattr(at_once.AtOnce, "try_rows", lambda *_: None)
+        patched.setattr(short_query.ShortQuery, "try_rows", lambda *_: None)
         return short, await run(session, sql)
 
 
@@ -88,9 +88,9 @@ async def both(session: Session, sql: str, monkeypatch: pytest.MonkeyPatch) -> t
 @pytest.mark.parametrize("sharding", SHARDING)
 def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = []
-    read = at_once.AtOnce.try_rows
+    read = short_query.ShortQuery.try_rows
 
-    def counted(self: at_once.AtOnce, *arguments: object) -> object:
+    def counted(self: short_query.ShortQuery, *arguments: object) -> object:
         found = read(self, *arguments)  # type: ignore[arg-type]
         taken.append(found is not None)
         return found
@@ -114,7 +114,7 @@ def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest
                 if number % 25 == 20:
                     await run(session, choice.choice(("COMMIT", "ROLLBACK")))
 
-    monkeypatch.setattr(at_once.AtOnce, "try_rows", counted)
+    monkeypatch.setattr(short_query.ShortQuery, "try_rows", counted)
     asyncio.run(main())
     assert sum(taken) > 50, "most queries went the other way"
 
@@ -173,6 +173,6 @@ def test_the_plans_that_qualify() -> None:
                 prepared = session.prepare(sql)
                 assert prepared is not None
                 assert isinstance(prepared.executable, Executable)
-                assert isinstance(prepared.executable.short, at_once.AtOnce) is short, sql
+                assert isinstance(prepared.executable.short_query, short_query.ShortQuery) is short, sql
 
     asyncio.run(main())

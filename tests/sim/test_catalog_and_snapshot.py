@@ -19,11 +19,10 @@ from shardforge.sql.ddl import databases
 from shardforge.sql.ddl.tables import partition_changes
 from shardforge.sql.execute.context import Run
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session.fastpath.parked_rows import ParkedChange, ParkedRead
+from shardforge.sql.session.fastpath.parked_call import ParkedCall
 from shardforge.sql.session.preparing import shared_plans
-from shardforge.sql.session.session import Session
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction import readiness
+from shardforge.sql.session.transaction import admission
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SceneClient, run_scene
@@ -278,11 +277,12 @@ FORGOTTEN = (
     "is not table and self.coordinator.snapshots.oldest(timestamp) < timestamp:",
 )
 OPEN_DOOR = sessions._until_open, "await catalog.locks.acquire(owner, locked, TableLockMode.ACCESS_SHARE)", "pass"
+UNCHECKED_AFTER_THE_WAIT = ParkedCall.try_finish, "is_still_admitted(self._session)", "True"
 MUTANTS = {
     "definitions are committed without a mark": (a_row_is_read_before_the_announcement, UNMARKED),
     "fast paths overlook the mark": (
         a_row_is_read_before_the_announcement,
-        (Session.try_run, " or self.instance.catalog.has_pending_ddl()", ""),
+        (admission.try_admit, "catalog.has_pending_ddl() or ", ""),
     ),
     "names are missed under the mark": (
         a_new_table_is_named_before_the_announcement,
@@ -294,19 +294,19 @@ MUTANTS = {
     ),
     "a plan is kept for a later snapshot": (
         ddl_commits_while_a_snapshot_is_asked_for,
-        (readiness.made_ready, "if not session.is_current(prepared):", "if False:"),
+        (admission.made_ready, "if not session.is_current(prepared):", "if False:"),
     ),
     "a snapshot is kept for a later plan": (
         ddl_commits_while_a_snapshot_is_on_its_way,
-        (readiness.made_ready, "allocations == ALLOCATIONS_MAX", "True"),
+        (admission.made_ready, "allocations == ALLOCATIONS_MAX", "True"),
     ),
     "a row that was waited for is read by the old plan": (
         ddl_commits_while_one_row_is_asked_for,
-        (ParkedRead.try_finish, "not self._plan_stands() or ", ""),
+        UNCHECKED_AFTER_THE_WAIT,
     ),
     "a row that was waited for is changed by the old plan": (
         a_change_in_a_block_waits_for_ddl,
-        (ParkedChange.try_finish, " or not self._plan_stands()", ""),
+        UNCHECKED_AFTER_THE_WAIT,
     ),
     "foreign keys are checked beside ATTACH": (
         a_key_is_checked_while_its_row_moves,
@@ -314,7 +314,7 @@ MUTANTS = {
     ),
     "row locks overlook the mark": (
         a_row_is_locked_before_the_announcement,
-        (ParkedChange._plan_stands, "not session.instance.catalog.has_pending_ddl() and ", ""),
+        (admission.is_still_admitted, "catalog.is_in_force()", "catalog.coordinator.holds_lease()"),
     ),
     "a statement begins again with its old plan": (
         changes_wait_for_a_row_that_moves,

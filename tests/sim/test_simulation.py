@@ -15,6 +15,7 @@ from shardforge.sim import traffic
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads.basic import WORKLOADS
+from tests.inprocess import turn_fast_paths_off
 from tests.sim.seeds import assert_noticed
 from tests.slow import slow_after
 
@@ -41,6 +42,14 @@ def test_nothing_is_wrong_under_any_fault(first: int) -> None:
         assert report.answers["ok"] > 10, report
         answered.append(report.answers["ok"])
     assert sum(answered) > 50 * len(answered), "where little is done, little can go wrong"
+
+
+@pytest.mark.parametrize("workload", slow_after(0, WORKLOADS))
+def test_nothing_is_wrong_without_fast_paths(workload: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    turn_fast_paths_off(monkeypatch)
+    report = simulate(FIRST_SEED + list(WORKLOADS).index(workload), minutes=0.2, workload=workload)
+    assert not report.violations, report
+    assert report.answers["ok"] > 10, report
 
 
 def test_without_faults_nobody_is_refused_and_nothing_is_unknown() -> None:

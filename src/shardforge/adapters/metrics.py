@@ -99,6 +99,11 @@ class NodeCollector(Collector):
         yield CounterMetricFamily(
             "shardforge_fast_path_failures_total", "bugs that the ordinary way has hidden", fast_paths.failures.count
         )
+        ways = CounterMetricFamily("shardforge_statement_ways_total", "statements by way", labels=["way", "outcome"])
+        for way, counted in telemetry.ways.items():
+            ways.add_metric([way, "taken"], counted.taken)
+            ways.add_metric([way, "declined"], counted.declined)
+        yield ways
         yield _by_reason("columnar_refused_total", "large queries of rows", telemetry.columnar_refused_for)
         yield _by_reason("plans_made_total", "misses of the plan cache", telemetry.plans_made_for)
         yield _by_reason("planning_seconds_total", "time of those misses", telemetry.planning_seconds_for)

@@ -16,7 +16,7 @@ from shardforge.sql.replication.slots import SessionSlots, keep_slots
 from shardforge.sql.session.cluster import activity, backends, lock_view, statements
 from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
 from shardforge.sql.session.commands.dispatch import Run
-from shardforge.sql.session.fastpath.routing.guests import Guests
+from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans
 from shardforge.sql.session.instance import Features, Instance
 from shardforge.sql.session.shared.advisory_client import AdvisoryClient
 from shardforge.sql.session.shared.notifications import ClusterChannels
@@ -45,8 +45,8 @@ def share(instance: Instance, store: Store) -> None:
     store.while_controller(partial(instance.advisory.control, store))
     keep_settings_current(instance, membership)
     store.while_controller(partial(keep_slots, instance))
-    guests, leaders = Guests(instance), store.services.leaders
-    leaders.compute, leaders.query = guests.change, guests.query
+    routed_plans, leaders = RoutedPlans(instance), store.services.leaders
+    leaders.compute, leaders.query = routed_plans.change, routed_plans.query
     others = RELOAD, PAUSE, EXPORTER
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from shardforge.telemetry.statement_tallies import StatementTable
+from shardforge.telemetry.ways import ALL, ORDINARY, WayCount
 
 COMPILED: Final = not __file__.endswith(".py")
 """Whether the hot modules, this one among them, run as C extensions (`hatch_build.py`)."""
@@ -103,6 +104,7 @@ class Telemetry:
     plans_made_for: dict[str, int] = field(default_factory=dict)
     planning_seconds_for: dict[str, float] = field(default_factory=dict)
     """The misses and their time, by the reason."""
+    ways: dict[str, WayCount] = field(default_factory=lambda: {way: WayCount() for way in ALL})
     columnar_queries_total: int = 0
     columnar_refused_for: dict[str, int] = field(default_factory=dict)
     """Large queries that rows answered, by the reason."""
@@ -122,6 +124,12 @@ class Telemetry:
         self.connections += change
         if self.on_connections is not None:
             self.on_connections(self.connections)
+
+    def count_ordinary_way(self, planned: str) -> None:
+        """A statement runs the ordinary way. If its plan has another way, that has declined it."""
+        self.ways[ORDINARY].taken += 1
+        if planned != ORDINARY:
+            self.ways[planned].declined += 1
 
     def sample(self, moment: int) -> None:
         """Keep a reading of the counters."""

@@ -84,10 +84,7 @@ class LoneChange:
         self.undecided = False
         if self.on_end is not None:
             self.on_end(timestamp > 0)
-        if refusal is not None:
-            self._tell(refusal)
-        else:  # "no row" is a read without a timestamp, which counts only while this process cannot be dead
-            self._tell(answer if timestamp or coordinator.holds_lease() else DECLINED)
+        self._tell(answer if refusal is None else refusal)
 
     def _tell(self, outcome: ChangeAnswer | DatabaseError) -> None:
         reply, self._reply = self._reply, None

@@ -6,14 +6,15 @@ import pytest
 
 from bench.servers import beside_postgres, postgres_folder
 from tests.combinations import evaluation
-from tests.combinations.compare import Answer, agrees, compare
+from tests.combinations.compare import Answer, agrees, compare, dsn_of
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
-def test_random_combinations_answer_as_postgresql_does() -> None:
+@pytest.mark.parametrize("fast_paths", [True, False])
+def test_random_combinations_answer_as_postgresql_does(fast_paths: bool) -> None:
     with beside_postgres() as (postgres, shardforge):
-        counts = compare(postgres.dsn, shardforge.dsn, range(200))
+        counts = compare(postgres.dsn, dsn_of(shardforge.dsn, fast_paths=fast_paths), range(200))
     assert counts["differences"] == 0, "the output has a script for each"
     assert counts["without error"] > 100
     assert counts["trigger calls"] > 100
@@ -21,9 +22,10 @@ def test_random_combinations_answer_as_postgresql_does() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
-def test_random_statements_make_the_calls_that_postgresql_makes() -> None:
+@pytest.mark.parametrize("fast_paths", [True, False])
+def test_random_statements_make_the_calls_that_postgresql_makes(fast_paths: bool) -> None:
     with beside_postgres() as (postgres, shardforge):
-        counts = evaluation.compare(postgres.dsn, shardforge.dsn, range(200))
+        counts = evaluation.compare(postgres.dsn, dsn_of(shardforge.dsn, fast_paths=fast_paths), range(200))
     assert counts["differences"] == 0, "the output has each statement"
     assert counts["without error"] > 100
     assert counts["calls"] > 100

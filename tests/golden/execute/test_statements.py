@@ -41,6 +41,7 @@ async def _differences(lines: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.usefixtures("both_ways")
 def test_every_statement_gives_what_postgresql_gives(path: Path) -> None:
     differences = asyncio.run(_differences(path.read_text().splitlines()))
     assert not differences, "\n".join(differences)

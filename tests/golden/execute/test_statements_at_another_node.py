@@ -28,6 +28,7 @@ async def told(client: Wire, sql: str, *, simple: bool) -> list[str]:
 
 
 @pytest.mark.parametrize("lines", SCRIPTS)
+@pytest.mark.usefixtures("both_ways")
 async def test_every_statement_gives_what_it_gives_at_the_leader(lines: list[str]) -> None:
     async with (
         pair(replicas=True) as both,

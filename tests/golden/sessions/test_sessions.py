@@ -119,6 +119,7 @@ async def played(dsn: str, lines: list[Line]) -> list[Line]:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.usefixtures("both_ways")
 def test_sessions_get_what_postgresql_s_get(path: Path) -> None:
     lines = [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines()]
 

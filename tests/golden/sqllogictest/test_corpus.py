@@ -28,6 +28,7 @@ async def _run(path: Path) -> Report:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.usefixtures("both_ways")
 def test_every_record_gives_what_postgresql_gives(path: Path) -> None:
     report = asyncio.run(_run(path))
     assert not report.failures, "\n\n".join(report.failures)

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.stale import StaleCatalog
 from shardforge.sql.execute.constraints import deferrable_keys
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.journal import Journal
-from shardforge.sql.execute.fastpath import at_once
+from shardforge.sql.execute.fastpath import short_query
 from shardforge.sql.replication.decoder import Decoder
 from shardforge.sql.replication.functions import ReplicationFunctions
 from shardforge.sql.replication.slots import SessionSlots
@@ -108,7 +108,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     # Only a switch amid a statement shows it: the join reads the newest rows, and so sees half a commit.
     "a short join amid which others run": (
         {"workload": "twins", "first_seed": 1, "nodes": 1, "by": "half a commit"},
-        patch.object(at_once, "run_or_decline", lambda function, *args: function(*args)),
+        patch.object(short_query, "run_or_decline", lambda function, *args: function(*args)),
     ),
     "the cluster key is required before all members hold it": (
         {"minutes": 0.01, "by": "cluster key"},

@@ -8,14 +8,13 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.calls.messages import Allocate, ChangeRow, LockRow, ReadKeys, Renew, RunQuery
+from shardforge.shard.calls.messages import Allocate, ChangeRow, LockRow, ReadKeys, Renew, RunQuery, ScanSpans
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
-from shardforge.sql.execute.fastpath.onerow import ChangeByKey
-from shardforge.sql.session.fastpath.parked_rows import ParkedRead
-from shardforge.sql.session.fastpath.routing.guests import Guests
-from shardforge.sql.session.fastpath.routing.queries import RoutedQuery
+from shardforge.sql.session.fastpath import choice
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange
+from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans
+from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.transaction import Transaction
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, play, read
 from tests.sim.commits.test_routed_changes import calls_of, commit_before_the_call, teach
@@ -50,6 +49,11 @@ async def a_dead_process_changes_a_row_of_a_new_child(s: Stage) -> None:
     await s.other.run("CREATE TABLE child () INHERITS (t) WITH (sharding = 'range')")
     await s.other.run(f"INSERT INTO child VALUES ({s.a})")
     assert await asyncio.gather(s.client.rows(f"{add(s.a)} RETURNING n"), return_exceptions=True) != [[]]
+
+
+async def a_dead_process_finds_no_row_in_a_shard_that_it_leads(s: Stage) -> None:
+    s.client = await s.cluster.session(2)
+    await a_dead_process_changes_a_row_of_a_new_child(s)
 
 
 async def a_lease_ends_while_rows_are_on_their_way(s: Stage) -> None:
@@ -93,6 +97,15 @@ async def the_catalog_of_the_leader_lags(s: Stage) -> None:
     await _is_declined(s)
 
 
+async def the_catalog_of_the_leader_lags_behind_a_query(s: Stage) -> None:
+    await open_shops(s)
+    s.cluster.hold(PUBLISHED, to=2, count=None)
+    await (await s.cluster.session(CLIENT)).run("CREATE TEMP TABLE scratch ()")
+    calls = calls_of(s)
+    assert await s.client.value(SUM) == 4
+    assert ScanSpans in calls, "the leader has declined, so the client reads the rows itself"
+
+
 async def a_process_without_a_lease_inserts_a_row(s: Stage) -> None:
     s.cluster[CLIENT].store.membership.give_up_lease()
     calls = calls_of(s)
@@ -110,18 +123,16 @@ async def a_trigger_gets_a_new_body_with_the_locked_row(s: Stage) -> None:
     await s.expect(110, s.a)
 
 
+WITHOUT_THE_LEASE = "catalog.is_in_force()", "(not catalog.has_pending_ddl())"
 MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
-    (a_dead_process_reads_a_row_that_has_moved, ParkedRead.try_finish, "session.coordinator.holds_lease()", "True"),
-    (
-        a_dead_process_changes_a_row_of_a_new_child,
-        ChangeByKey.change_locked,
-        "context.coordinator.holds_lease()",
-        "True",
-    ),
-    (a_lease_ends_while_rows_are_on_their_way, RoutedQuery.try_finish, "session.coordinator.holds_lease()", "True"),
-    (a_lease_ends_while_no_row_is_reported, LoneChange._decided, "coordinator.holds_lease()", "True"),
-    (the_process_of_the_leader_has_no_lease, Guests._check_catalog, "catalog.coordinator.holds_lease()", "True"),
-    (the_catalog_of_the_leader_lags, Guests._check_catalog, " or catalog.position < defined", ""),
+    (a_dead_process_reads_a_row_that_has_moved, is_still_admitted, *WITHOUT_THE_LEASE),
+    (a_dead_process_changes_a_row_of_a_new_child, is_still_admitted, *WITHOUT_THE_LEASE),
+    (a_dead_process_finds_no_row_in_a_shard_that_it_leads, choice._try_change, "is_still_admitted(session)", "True"),
+    (a_lease_ends_while_rows_are_on_their_way, is_still_admitted, *WITHOUT_THE_LEASE),
+    (a_lease_ends_while_no_row_is_reported, RoutedChange.try_finish, "is_still_admitted(self._session)", "True"),
+    (the_process_of_the_leader_has_no_lease, RoutedPlans._check_catalog, *WITHOUT_THE_LEASE),
+    (the_catalog_of_the_leader_lags, RoutedPlans._check_catalog, " or catalog.position < defined", ""),
+    (the_catalog_of_the_leader_lags_behind_a_query, RoutedPlans.query, "self._check_catalog", "max"),
     (a_process_without_a_lease_inserts_a_row, Coordinator.lone_shard, "self.holds_lease()", "True"),
     (
         a_trigger_gets_a_new_body_with_the_locked_row,

@@ -15,13 +15,14 @@ from shardforge.server.pgwire.extended import Extended
 from shardforge.shard.calls.messages import ChangeRow, FindReceipt, LockRow, Renew
 from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
-from shardforge.sql.execute.fastpath import onerow
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.execute.fastpath.row_stores import AtLeader
 from shardforge.sql.parse import parse
+from shardforge.sql.session.fastpath import choice
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange
-from shardforge.sql.session.fastpath.routing.guests import Guests, _Guest
-from shardforge.sql.session.plan_cache.route import Standing
-from shardforge.sql.session.session import Session
-from shardforge.sql.session.transaction import readiness
+from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans, _RoutedPlan
+from shardforge.sql.session.plan_cache.route import Backoff
+from shardforge.sql.session.transaction import admission
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Held, SceneClient
@@ -158,12 +159,16 @@ async def the_row_moves_to_a_child_of_which_the_leader_has_not_heard(s: Stage) -
     await s.expect(1, s.a)
 
 
-async def a_key_becomes_free_as_the_right_to_insert_goes(s: Stage) -> None:
+async def a_key_becomes_free_unannounced(s: Stage) -> None:
+    await a_key_becomes_free_as_the_right_to_insert_goes(s, is_announced=False)
+
+
+async def a_key_becomes_free_as_the_right_to_insert_goes(s: Stage, *, is_announced: bool = True) -> None:
     await s.other.run("CREATE ROLE writers", "CREATE ROLE ann IN ROLE writers", "GRANT INSERT ON t TO writers")
     await s.client.run("SET ROLE ann", "INSERT INTO t VALUES (1000)")
     await s.other.run("BEGIN", "REVOKE writers FROM ann", f"DELETE FROM t WHERE id = {s.a}")
     held, change = s.hold(ChangeRow), s.client.start(f"INSERT INTO t VALUES ({s.a})")
-    await commit_before_the_call(s, held, is_announced=True)
+    await commit_before_the_call(s, held, is_announced=is_announced)
     assert await change in ("23505", "42501")
 
 
@@ -243,33 +248,49 @@ async def either_side_starts_again(s: Stage) -> None:
 
 
 MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
-    (a_later_statement_fails_before_the_sync, Extended.try_run, "if sync_follows:", "if True:"),
-    (an_earlier_statement_fails_at_the_sync, Session._is_alone, "return False", "return self.status == 'I'"),
-    (a_function_in_a_check_writes_a_row_that_fails_at_the_commit, Session._is_alone, "change.is_self_contained", "1"),
-    (the_session_only_reads, Session._is_alone, " and not self.read_only", ""),
+    (a_later_statement_fails_before_the_sync, Extended.try_run, "is_last=sync_follows", "is_last=True"),
+    (
+        an_earlier_statement_fails_at_the_sync,
+        choice._is_whole_transaction,
+        "return False",
+        "return session.status == 'I'",
+    ),
+    (
+        a_function_in_a_check_writes_a_row_that_fails_at_the_commit,
+        choice._is_whole_transaction,
+        "change.is_self_contained",
+        "1",
+    ),
+    (the_session_only_reads, choice.try_fast_path, " and not session.read_only", ""),
     (the_client_cannot_read_the_returned_row, RoutedChange._can_send_row, " == UTF8", ""),
-    (a_key_is_inserted_twice, onerow.add_row, "raise DeclinedError", "pass"),
-    (the_statement_asks_for_its_time, _Guest.enter, "request.transaction_us", "0"),
-    (the_leader_has_a_plan_with_the_literals_in_it, Guests._plan, " and signature.number == number", ""),
-    (a_column_becomes_not_null, _Guest.suits, "self._dependencies.broken_by(catalog)", "False"),
+    (a_key_is_inserted_twice, AtLeader.add_row, "raise DeclinedError", "pass"),
+    (the_statement_asks_for_its_time, _RoutedPlan.enter, "request.transaction_us", "0"),
+    (the_leader_has_a_plan_with_the_literals_in_it, RoutedPlans._plan, " and signature.number == number", ""),
+    (a_column_becomes_not_null, _RoutedPlan.suits, "self._dependencies.broken_by(catalog)", "False"),
     (
         the_row_moves_to_a_child_of_which_the_leader_has_not_heard,
-        Guests._check_catalog,
-        "catalog.has_pending_ddl() or ",
+        CatalogStore.is_in_force,
+        "not self.has_pending_ddl() and ",
         "",
     ),
-    (a_key_becomes_free_as_the_right_to_insert_goes, Guests._check_catalog, "position < catalog.defined or ", ""),
+    (
+        a_key_becomes_free_unannounced,
+        RoutedPlans._check_catalog,
+        "catalog.is_in_force()",
+        "catalog.coordinator.holds_lease()",
+    ),
+    (a_key_becomes_free_as_the_right_to_insert_goes, RoutedPlans._check_catalog, "position < catalog.defined or ", ""),
     (the_session_goes_on_while_its_change_waits_at_its_own_node, RoutedChange.compute, "self._is_given_up", "False"),
     (
         an_update_with_a_trigger_takes_a_lock_in_place_of_a_snapshot,
-        readiness._lock_only_row,
+        admission._lock_only_row,
         " and session.is_current(prepared)",
         "",
     ),
-    (a_cancel_comes_after_the_commit, RoutedChange._decision, "isinstance(self._answer, ChangeDeclined)", "True"),
+    (a_cancel_comes_after_the_commit, RoutedChange._decision, "self._answer.timestamp", "False"),
     (a_table_is_locked_after_an_unknown_outcome, RoutedChange.finish, "call.undecided", "False"),
-    (a_plan_is_always_declined, Standing.may_try, "return False", "pass"),
-    (either_side_starts_again, Standing.declined, "reason == UNKNOWN_PLAN", "False"),
+    (a_plan_is_always_declined, Backoff.may_try, "return False", "pass"),
+    (either_side_starts_again, Backoff.declined, "reason == UNKNOWN_PLAN", "False"),
 ]
 
 

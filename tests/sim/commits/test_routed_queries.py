@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from shardforge.shard.calls.messages import Finish, Renew, RunQuery
+from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.session.fastpath.routing import queries
-from shardforge.sql.session.fastpath.routing.guests import Guests
 from shardforge.sql.session.plan_cache import confinement
+from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.txn.spans import SpanScan
 from tests.sim.commit_scenes import SNAPSHOT, Scene, Stage, add, assert_fails, moment, play
 from tests.sim.commits.test_routed_changes import calls_of, commit_before_the_call, teach
@@ -106,11 +107,11 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (a_block_keeps_its_snapshot, queries._sees_committed, "not transaction.sees_newest or ", ""),
     (a_block_has_renamed_a_label, queries.route_query, "session.overlay is not None", "False"),
     (a_committed_row_is_still_an_intent, SpanScan._reader, "reader.pending.commits and", "False and"),
-    (the_rows_move_to_a_child_unannounced, Guests.query, "self._check_catalog", "max"),
+    (the_rows_move_to_a_child_unannounced, CatalogStore.is_in_force, "not self.has_pending_ddl() and ", ""),
     (
         a_label_is_renamed_while_the_rows_are_on_their_way,
-        queries.RoutedQuery.try_finish,
-        " or not session.has_same_catalog()",
+        is_still_admitted,
+        " and session.has_same_catalog()",
         "",
     ),
 ]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -277,7 +278,7 @@ class _Run:
         params = decoded(given.values, self._parameters.decoders(prepared.parameter_types, given.formats))
         is_last = own and prepared.columns is None  # rows may still exceed the budget
         try:
-            outcome = await run_undescribed(session.run_last if is_last else session.run, prepared, params)
+            outcome = await run_undescribed(partial(session.run, is_last=is_last), prepared, params)
         except DatabaseError as error:
             await self._check_repetition(error)
             raise

@@ -330,9 +330,7 @@ class Extended:
         """`Session.try_run` for a portal. None: it takes `execute`."""
         if portal.prepared is None or portal.ran or portal.cursor is not None:
             return None
-        if sync_follows:
-            return self.session.try_run_last(portal.prepared, portal.params)
-        return self.session.try_run(portal.prepared, portal.params)
+        return self.session.try_run(portal.prepared, portal.params, is_last=sync_follows)
 
     def try_send(self, portal: Portal, prepared: Prepared, outcome: Outcome, rows_max: int) -> bool:
         """Answer with the outcome of `try_run`. False: a query has more rows than are wanted, and takes `execute`."""

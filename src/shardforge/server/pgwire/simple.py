@@ -92,7 +92,7 @@ class Simple:
             return False
         conversation = self._conversation
         conversation.kind, conversation.began = known.kind, perf_counter()
-        outcome = conversation.unless_parked(self._session.try_run_last(known, ()))
+        outcome = conversation.unless_parked(self._session.try_run(known, (), is_last=True))
         return outcome is not None and self.try_go_on(outcome)
 
     def try_go_on(self, outcome: Outcome) -> bool:

@@ -296,6 +296,13 @@ class CatalogStore:
         """Whether definitions may be committed that are not installed here. If so, `catch_up` installs them."""
         return self.locks.is_used(CATALOG)
 
+    def is_in_force(self) -> bool:
+        """Whether the installed definitions are those of the newest rows.
+
+        They may not be while DDL is pending (rule R9), or if this process may have been declared dead (rule R8).
+        """
+        return not self.has_pending_ddl() and self.coordinator.holds_lease()
+
     async def catch_up(self) -> None:
         """Install all that any process has committed before this call."""
         await self.reach(journal.position_in((await self.coordinator.newest(journal.POSITION_KEY))[1]))

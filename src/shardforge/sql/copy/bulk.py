@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.encoding.storedtypes import ENUM_OIDS, RECORD_OIDS, element_of
+from shardforge.encoding.storedtypes import ENUM_OIDS, element_of
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler import sliced
 from shardforge.scheduler.waiting import cancel_all
@@ -39,6 +39,9 @@ from shardforge.sql.copy.lines import LineReader
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.execute.fastpath.features import features_of_change, features_of_table
+from shardforge.sql.execute.fastpath.shortcuts import COPY_AS_FILES, COPY_BY_WORKER, COPY_UNREAD, Shortcut
+from shardforge.sql.plan import nodes
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.encodings import UTF8
@@ -55,9 +58,10 @@ LOCK_MS: Final = 1000
 """How long others may keep the table before the rows go in beside them."""
 
 
-def fits(into: Insertion) -> bool:
+def fits(session: SessionState, into: Insertion) -> bool:
     """Whether a worker can read the rows of such a COPY: they are what is sent, and what is known before."""
-    table, form = into.table, into.form
+    root, form = into.executable.plan.root, into.form
+    assert isinstance(root, nodes.Insert), "a COPY inserts"
     return not (
         not into.columns
         or (form.binary and into.context.eval.settings.client_encoding != UTF8)
@@ -68,12 +72,8 @@ def fits(into: Insertion) -> bool:
         or form.default is not None
         or form.on_error is not None
         or (form.csv and form.escape != form.quote)
-        or table.query is not None
-        or table.partitioning is not None
-        or any(column.generated for column in table.columns if not column.dropped)
         or any(_needs_catalog(column.type_oid) for column in into.columns)
-        or any(column.type_oid in RECORD_OIDS for column in table.columns if not column.dropped)
-        or into.executable.changes_rows
+        or not COPY_BY_WORKER.allows(features_of_change(root.change), fast_paths=session.settings.fast_paths)
     )
 
 
@@ -87,16 +87,8 @@ def _needs_catalog(type_oid: int) -> bool:
     return (element or type_oid) in _OF_OBJECTS or element in ENUM_OIDS
 
 
-def _is_free(table: Table) -> bool:
-    """Whether a row is right if its values are: no expression, no look at other tables."""
-    return not (
-        table.triggers
-        or table.bound is not None
-        or table.checks
-        or table.foreign_keys
-        or any(column.domain for column in table.columns if not column.dropped)
-        or not all(index.plain and not index.exclusion for index in table.indexes)
-    )
+def _allows(session: SessionState, shortcut: Shortcut, into: Insertion) -> bool:
+    return shortcut.allows(features_of_table(into.table), fast_paths=session.settings.fast_paths)
 
 
 class BulkCopyIn:
@@ -362,7 +354,7 @@ async def _begun(session: SessionState, into: Insertion, rows: CopyIn) -> _Load 
     table, workers = into.table, session.instance.workers
     ddl = Ddl(SessionDdl(session))
     if (
-        not _is_free(table)
+        not _allows(session, COPY_AS_FILES, into)
         or ddl.transaction.isolation is not Isolation.READ_COMMITTED
         or (session.in_block and not _is_private(ddl, table))
         or await has_rows(ddl, table)
@@ -392,7 +384,7 @@ def _numbers(session: SessionState, defaults: Defaults) -> Numbers:
 
 def _is_unread(session: SessionState, into: Insertion) -> bool:
     """Whether nothing reads the new rows before they are committed: no rule of the table, and no other statement."""
-    table, transaction = into.table, into.context.transaction
+    transaction = into.context.transaction
     assert transaction is not None, "an INSERT has one"
     return (
         into.alone
@@ -400,10 +392,7 @@ def _is_unread(session: SessionState, into: Insertion) -> bool:
         and session.commits_plainly
         and transaction.isolation is Isolation.READ_COMMITTED
         and not transaction.has_written
-        and not table.triggers
-        and not any(key.deferrable or key.target == table.id for key in table.foreign_keys)
-        and not (table.bound and table.foreign_keys)  # which may be to the table that it is a part of
-        and not any(index.deferrable or index.exclusion for index in table.indexes)
+        and _allows(session, COPY_UNREAD, into)
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError
@@ -16,6 +17,7 @@ from shardforge.sql.copy.lines import LineReader, bad_format
 from shardforge.sql.copy.skipping import SkippedRows
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.dml.copied_rows import CopiedRows
 from shardforge.sql.execute.dml.insert import USE_DEFAULT
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan import nodes
@@ -56,7 +58,7 @@ class CopyIn:
         self.columns = len(columns)
         self.binary = form.binary
         self._context = context
-        self._executable = executable
+        self._copied = CopiedRows(executable, context)
         self._table = table.name
         self._names = [column.name for column in columns]
         self._readers = [_reader(column, form, context.eval.settings) for column in columns]
@@ -85,9 +87,6 @@ class CopyIn:
         self._line = 0
         """Lines before those held."""
         self._count = 0
-        self._begun = False
-        self._whole: Run | None = None
-        """The one run of all rows, if triggers fire for the whole statement."""
 
     @property
     def rows(self) -> int:
@@ -120,14 +119,9 @@ class CopyIn:
 
     async def insert(self, encoded: Encoded, source: Source) -> None:
         """Insert rows that somebody else has read; `source` has those that are kept."""
-        await self._begin()
-        self._count += await self._executable.insert_encoded(
-            self._context,
-            encoded.portions,
-            lambda offset, error: self._blame_line(encoded.data, offset, error),
-            self._whole,
-            source if encoded.kept else None,
-        )
+        await self._copied.begin()
+        blame = partial(self._blame_line, encoded.data)
+        self._count += await self._copied.insert_encoded(encoded.portions, blame, source if encoded.kept else None)
 
     def _blame_line(self, data: bytes, offset: int, error: DatabaseError) -> None:
         reader = _stream_reader(self._form, self.columns)
@@ -148,8 +142,7 @@ class CopyIn:
         """Insert what is left."""
         await self._take(self._stream.finish())
         await self._flush()
-        if self._whole is not None:
-            await self._executable.finish_rows(self._whole)
+        await self._copied.finish()
         if self.skipped is not None:
             self.skipped.report()
         return f"COPY {self._count}"
@@ -271,22 +264,17 @@ class CopyIn:
 
     # ---------------------------------------------------------------- writing
 
-    async def _begin(self) -> None:
-        if not self._begun:
-            self._begun = True
-            self._whole = await self._executable.begin_rows(self._context)
-
     async def _flush(self) -> None:
         rows = self._rows
-        await self._begin()
+        await self._copied.begin()
         if rows:
-            self._count += await self._executable.insert_rows(self._context, rows, self._blame, self._whole)
+            self._count += await self._copied.insert(rows, self._blame)
         self._line = self._line_of(len(self._held) - 1) if self._held else self._line
         self._rows, self._held, self._gaps, self._held_bytes = [], [], [], 0
 
     async def _check_held(self) -> None:
         """A line that cannot be read ends the COPY, but an earlier one that breaks a rule is told first."""
-        await self._executable.check_rows(self._context, self._rows, self._blame)
+        await self._copied.check(self._rows, self._blame)
 
     def _blame(self, offset: int, error: DatabaseError) -> None:
         """Say which line an error is about."""

@@ -38,7 +38,7 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-from shardforge.sql.session.transaction.readiness import made_ready
+from shardforge.sql.session.transaction.admission import made_ready
 from shardforge.sql.session.transaction.table_locks import prepare_locked
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import (
@@ -255,7 +255,7 @@ async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tup
 
 
 def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
-    if "whereClause" in node or not bulk.fits(into):
+    if "whereClause" in node or not bulk.fits(session, into):
         wanted = into.form.on_error
         return CopyIn(into, None if wanted is None else SkippedRows(wanted, partial(session.notice, "NOTICE", "00000")))
 

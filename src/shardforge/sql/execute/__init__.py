@@ -1,6 +1,6 @@
 """This package runs query plans.
 
-`compile_plan(plan)` turns a plan into an `Executable`, which a session runs with its `ExecContext` and the statement's
+`Executable(plan)` compiles a plan, which a session runs with its `ExecContext` and the statement's
 parameters. Each execution has its own `Run`. Most plans become a tree of operators, whose cursors give batches of
 rows. `dml` changes rows, `constraints` checks them, and `fastpath` runs short statements without operators.
 
@@ -11,8 +11,8 @@ Invariants:
 """
 
 from shardforge.sql.execute.context import ExecContext
-from shardforge.sql.execute.executable import Executable, Rows, compile_plan
+from shardforge.sql.execute.executable import Executable, Rows
 
 INTERRUPTIBLE = True  # the alarm may stop it: any expression may yield, so it relies on its locks alone
 
-__all__ = ["ExecContext", "Executable", "Rows", "compile_plan"]
+__all__ = ["ExecContext", "Executable", "Rows"]

@@ -42,7 +42,9 @@ Wrap = Callable[[Node, Operator], Operator]
 class Compiler:
     """Makes operators; `wrap` may put something around each (EXPLAIN ANALYZE counts there)."""
 
-    def __init__(self, wrap: Wrap | None = None) -> None:
+    def __init__(self, wrap: Wrap | None = None, *, fast_paths: bool = True) -> None:
+        self.fast_paths = fast_paths
+        """Whether the operators may take shortcuts. A session can turn them off."""
         self._wrap = wrap
         self._given: Operator | None = None
         self._made: list[Operator] = []

@@ -1,10 +1,11 @@
-"""A plan ready to run, any number of times and by several sessions at once.
+"""A compiled plan, which can run any number of times, and in several sessions at once.
 
-`run` collects, `stream` hands out batches as they come; `short` and `one_row` are the ways of statements about few
-rows, which seldom have to wait. A statement that meets a row changed since its snapshot
-begins again with a new one (see `locking`), before it has handed out anything. Most have written nothing by then; the
-others take back what they have done (`precautions`). If DDL came before the new snapshot, a new plan goes on in this
-one's place (`Planning`).
+This file has the ordinary way of a statement: `run` collects all its rows, and `stream` hands them out in batches.
+A statement about few rows may also have a fast path (`fastpath/`), which its session tries first.
+
+At READ COMMITTED, a statement may meet a row that has changed since its snapshot. It then begins again with a new
+snapshot, before it has handed out any row. Most statements have written nothing by then. The others take their writes
+back (`precautions.py`). If DDL was committed before the new snapshot, a new plan goes on in the place of this one.
 """
 
 from __future__ import annotations
@@ -16,8 +17,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import (
     AS_FETCHED,
@@ -28,16 +27,12 @@ from shardforge.sql.execute.context import (
     Row,
     Run,
     Running,
-    portions,
 )
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
-from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
-from shardforge.sql.execute.dml.insert import Insert
-from shardforge.sql.execute.dml.instead import InsertThroughTriggers
 from shardforge.sql.execute.dml.triggers import BEGUN
-from shardforge.sql.execute.fastpath.at_once import AtOnce, at_once
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.fastpath.short_query import ShortQuery, short_query_of
 from shardforge.sql.execute.instrument import Counters
 from shardforge.sql.execute.large import LargeQuery
 from shardforge.sql.execute.open_query import open_query
@@ -47,52 +42,72 @@ from shardforge.sql.execute.operators.locking import Choices, Restart
 from shardforge.sql.execute.precautions import precautions_for
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import Plan
+from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
-from shardforge.txn.bulk.loaded import Source
+from shardforge.telemetry import ways
 
 ATTEMPT: Final = "\0attempt"
-"""The name of the savepoint before a statement that may begin again. No statement can write it."""
-
-__all__ = ["ATTEMPT", "Executable", "Rows", "compile_plan"]
+"""The name of the savepoint before a statement that may begin again. No SQL can spell this name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """The result of a statement: the number of rows returned or changed, and rows (RETURNING's for a change)."""
+    """The result of a statement: how many rows it has returned or changed, and the rows that it returns."""
 
     count: int
     rows: Sequence[Row]
-    """Many rows of a change may lie in a file."""
+    """For a change these are the rows of RETURNING. If there are many, they may lie in a file."""
 
 
 class Executable:
     """A compiled plan."""
 
-    def __init__(self, plan: Plan, *, packed: bool = False) -> None:
+    def __init__(
+        self, plan: Plan, *, packed: bool = False, fast_paths: bool = True, counters: Counters | None = None
+    ) -> None:
+        """Compile the plan.
+
+        With `packed`, rows may stay in their stored form, except those that `run` returns.
+        With `counters`, every operator counts its rows and its time for EXPLAIN ANALYZE.
+        """
         self.plan = plan
-        compiler = Compiler()
-        self._root = compiler.compile(with_stored_rows(plan.root, packed=packed))
+        self._fast_paths = fast_paths
+        compiler = Compiler(None if counters is None else counters.wrap, fast_paths=fast_paths)
+        self.root = compiler.compile(with_stored_rows(plan.root, packed=packed) if counters is None else plan.root)
         self._precautions = precautions_for(plan.root)
         self.has_effects = compiler.has_effects()
-        """Whether it matters to others how many of its rows are taken."""
-        self.short: AtOnce | None = None
-        """The way of a query for few rows."""
+        """Whether computing a row has side effects, so that it matters how many rows are taken."""
+        self.short_query: ShortQuery | None = None
+        """The fast path of a query for few rows."""
         self.one_row: OneRow | None = None
-        """The way of a change of one row."""
-        if plan.failure is None:
-            if isinstance(self._root, Change):
-                self.one_row = self._root.one_row
-            elif plan.given is None and not self._precautions.collects:
-                self.short = at_once(plan.root, self._root)
-        one_key = self.short is not None and self.short.reads_one_key
-        simple = not one_key and not self._precautions.collects and not self.has_effects
-        self._query = LargeQuery(plan.query, plan.root) if simple and plan.query is not None else None
+        """The fast path of a change of one row."""
+        self.way: str = ways.ORDINARY
+        """The way that a session tries first."""
+        self._large_query: LargeQuery | None = None
         """The query, if the columnar copy may answer it."""
+        if counters is not None:
+            counters.scans = compiler.scans
+            return
+        if fast_paths and plan.failure is None:
+            self._find_fast_path()
+        is_simple = self.way != ways.READ_BY_KEY and not self._precautions.collects and not self.has_effects
+        if is_simple and plan.query is not None:
+            self._large_query = LargeQuery(plan.query, plan.root)
+
+    def _find_fast_path(self) -> None:
+        if isinstance(self.root, Change):
+            self.one_row = self.root.one_row
+        elif self.plan.given is None and not self._precautions.collects:
+            self.short_query = short_query_of(self.plan.root, self.root)
+        if self.one_row is not None:
+            self.way = ways.ONE_ROW
+        elif self.short_query is not None:
+            self.way = ways.READ_BY_KEY if self.short_query.reads_one_key else ways.SHORT_QUERY
 
     def only_key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:
-        """The key of `Change.only_row`, unless the statement may fail before it locks that."""
-        access = self._root.only_row if isinstance(self._root, Change) else None
+        """The key of the one row that an UPDATE locks first. None if it has no such row, or may fail before that."""
+        access = self.root.only_row if isinstance(self.root, Change) else None
         if access is None or self.plan.failure is not None or self.plan.given is not None:
             return None
         return access.key((), Parameters(context, params))
@@ -102,9 +117,9 @@ class Executable:
     async def run(
         self, context: ExecContext, params: Sequence[Any], max_rows: int = 0, planning: Planning | None = None
     ) -> Rows:
-        """Run to the end (or to `max_rows` rows of a query)."""
+        """Run the statement to its end. A query stops after `max_rows` rows, unless that is 0."""
         self.check(params)
-        if isinstance(self._root, Change):
+        if isinstance(self.root, Change):
             return await self._change(context, params, planning)
         rows: list[Row] = []
         async with aclosing(self.stream(context, params, max_rows, planning)) as batches:
@@ -119,21 +134,24 @@ class Executable:
         assert context.transaction is not None, "a change is in a transaction"
         await context.transaction.stream()
         with Running(context, self.plan.root):
-            return await self._whole(context, params, 0, planning)
+            return await self._run_to_end(context, params, 0, planning)
 
-    async def _whole(
-        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, begun: Any = None
+    async def _run_to_end(
+        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, fired: Any = None
     ) -> Rows:
-        """Run a statement that may have to begin again, to its end. `begun`: the BEGUN of its former plan."""
+        """Run a statement that may have to begin again, and then its AFTER triggers and checks.
+
+        `fired` notes the BEFORE STATEMENT triggers that a former plan of the statement has fired already.
+        """
         if self._precautions.needs_savepoint:
             savepoints = context.session.savepoints
             savepoints.begin(ATTEMPT)
             try:
-                run, result = await self._attempts(context, params, wanted, planning, begun)
+                run, result = await self._attempt_until_done(context, params, wanted, planning, fired)
             finally:
                 savepoints.release(ATTEMPT)
         else:
-            run, result = await self._attempts(context, params, wanted, planning, begun)
+            run, result = await self._attempt_until_done(context, params, wanted, planning, fired)
         if run is not None:
             if run.after or self._precautions.hides_own_writes:
                 await run.finish()
@@ -141,7 +159,7 @@ class Executable:
         return result
 
     async def _attempt(self, wanted: int, run: Run) -> Rows:
-        root = self._root
+        root = self.root
         try:
             if isinstance(root, Change):
                 count, rows = await root.change(run)
@@ -152,23 +170,26 @@ class Executable:
             raise
         return Rows(len(rows), rows)
 
-    async def _attempts(
-        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, begun: Any
+    async def _attempt_until_done(
+        self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, fired: Any
     ) -> tuple[Run | None, Rows]:
-        """The first run that meets no changed row, and what it gave. No run: a newer plan has finished the work."""
+        """Run the statement until it meets no changed row, and return that run with its result.
+
+        The run is None if a newer plan has taken over, because that plan has finished its own run.
+        """
         precautions, work = self._precautions, partial(self._attempt, wanted)
         choices = Choices() if precautions.skips else None
         advisory = None if context.session is None else context.session.advisory
         first = last = 0 if advisory is None else len(advisory.journal)
         try:
             while True:
-                run = self._run(context, params, planning)
+                run = self._new_run(context, params, planning)
                 if precautions.hides_own_writes:
                     run.transaction.writes.hide()
                 if precautions.changes_in_with:
                     run.written = KeySet(run.spools)
-                if begun is not None:
-                    run.memo[BEGUN] = begun
+                if fired is not None:
+                    run.memo[BEGUN] = fired
                 if choices is not None:
                     run.memo[Choices] = choices
                 try:
@@ -178,10 +199,10 @@ class Executable:
                     if precautions.needs_savepoint:
                         await context.session.savepoints.undo_keeping_locks(ATTEMPT)
                     else:
-                        begun = run.memo.get(BEGUN)
+                        fired = run.memo.get(BEGUN)
                     if choices is not None:
                         choices.restart()
-                    if advisory is not None and not begun:  # a trigger that does not fire again keeps its locks
+                    if advisory is not None and not fired:  # a trigger that does not fire again keeps its locks
                         last = len(advisory.journal)
                 else:
                     if choices is not None:
@@ -195,19 +216,19 @@ class Executable:
                         choices.release_unwanted(run.transaction)
                     newer: Executable = planning.executable
                     newer.check(params)
-                    return None, await newer._whole(context, params, wanted, planning, begun)
+                    return None, await newer._run_to_end(context, params, wanted, planning, fired)
         finally:
-            if advisory is not None and last > first:  # only now, or a waiter would get the lock between two runs
+            if advisory is not None and last > first:  # any sooner, a waiter could get the lock between two runs
                 advisory.take_back(first, last)
 
-    def _run(self, context: ExecContext, params: Sequence[Any], planning: Planning | None, wanted: int = 0) -> Run:
+    def _new_run(self, context: ExecContext, params: Sequence[Any], planning: Planning | None, wanted: int = 0) -> Run:
         run = Run(context, params)
         run.planning = planning
         run.stops = self.has_effects and (self._precautions.stops or wanted != 0)
         return run
 
     def check(self, params: Sequence[Any] | None) -> None:
-        """Raise what running it with these parameters fails with in any case. None: they are not known."""
+        """Raise the error that the statement has before it reads any row. `params` is None if they are unknown."""
         if self.plan.failure is not None:
             raise copy(self.plan.failure)  # the plan must not keep the traceback of one run
         if self.plan.given is not None and params is not None:
@@ -216,21 +237,21 @@ class Executable:
     def stream(
         self, context: ExecContext, params: Sequence[Any], wanted: int = 0, planning: Planning | None = None
     ) -> AsyncGenerator[list[Row], None]:
-        """The rows of a query (or of RETURNING), a batch at a time. `wanted`: no more will be taken; 0: all."""
+        """The rows of a query or of RETURNING, in batches. The caller takes at most `wanted`, or all if that is 0."""
         self.check(params)
         return self._stream(context, params, wanted, planning)
 
     async def open(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning
     ) -> AsyncGenerator[list[Row], None]:
-        """As `stream`, where the rows may be wanted AS_FETCHED too: see `open_query`."""
+        """Like `stream`, but `wanted` may be AS_FETCHED: the rows are then computed only as a cursor fetches them."""
         batches = self.stream(context, params, wanted, planning)
         return await open_query(context, self.plan.root, batches) if wanted == AS_FETCHED else batches
 
     async def _first_rows(self, count: int, run: Run) -> list[Row]:
         run.stops = True
         rows: list[Row] = []
-        with closing(self._root.open(run)) as cursor:
+        with closing(self.root.open(run)) as cursor:
             while len(rows) < count and (batch := await cursor.next(count - len(rows))) is not None:
                 rows += batch
         return rows
@@ -238,7 +259,7 @@ class Executable:
     async def _stream(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None
     ) -> AsyncGenerator[list[Row], None]:
-        if isinstance(self._root, Change):
+        if isinstance(self.root, Change):
             changed = await self._change(context, params, planning)
             for batch in chunks(changed.rows):
                 yield batch
@@ -246,15 +267,15 @@ class Executable:
         resumes = wanted == AS_FETCHED and self._precautions.resumes
         if self._precautions.collects and not resumes:
             with Running(context, self.plan.root):
-                collected = await self._whole(context, params, wanted, planning)
+                collected = await self._run_to_end(context, params, wanted, planning)
             for batch in chunks(collected.rows):
                 yield batch
             return
-        run = self._run(context, params, planning, wanted)
+        run = self._new_run(context, params, planning, wanted)
         run.resumes = resumes
         goal = wanted if wanted > 0 else 1 if wanted == AS_FETCHED else ALL_ROWS
-        query = None if context.large is None else self._query
-        source = self._batches(run, goal) if query is None else self._large(run, query, goal, wanted)
+        query = None if context.large is None else self._large_query
+        source = self._batches(run, goal) if query is None else self._batches_or_columns(run, query, goal, wanted)
         with Running(context, self.plan.root):
             async with aclosing(source) as batches:
                 async for batch in batches:
@@ -262,7 +283,7 @@ class Executable:
 
     async def _batches(self, run: Run, goal: int) -> AsyncGenerator[list[Row], None]:
         try:
-            with closing(self._root.open(run)) as cursor:
+            with closing(self.root.open(run)) as cursor:
                 while (batch := await cursor.next(goal)) is not None:
                     yield batch
                     if goal < ALL_ROWS:
@@ -270,8 +291,14 @@ class Executable:
         finally:
             run.end()
 
-    async def _large(self, run: Run, query: LargeQuery, goal: int, wanted: int) -> AsyncGenerator[list[Row], None]:
-        """A query that may turn out to be large: then it begins again with columns, unless they cannot answer it."""
+    async def _batches_or_columns(
+        self, run: Run, query: LargeQuery, goal: int, wanted: int
+    ) -> AsyncGenerator[list[Row], None]:
+        """Run a query that may turn out to be large.
+
+        Its first rows are held back. If it reads many rows before any has left, it begins again on the columnar copy.
+        If that copy cannot answer it, it begins a third time, by rows and with a new snapshot.
+        """
         context, params, large = run.exec, run.params, run.exec.large
         assert large is not None, "asked by the caller"
         held: list[Row] = []
@@ -283,7 +310,7 @@ class Executable:
                     if run.seen_max < NO_LIMIT and len(held) + len(batch) <= large.rows_held:
                         held += batch
                         continue
-                    run.seen_max = NO_LIMIT  # its first row is about to go out
+                    run.seen_max = NO_LIMIT  # its first row is about to leave, so it cannot begin again
                     for kept in chunks(held):
                         yield kept
                     held = []
@@ -312,133 +339,28 @@ class Executable:
             async for batch in batches:
                 yield batch
 
-    async def begin_rows(self, context: ExecContext) -> Run | None:
-        """A COPY begins: what all its rows run in, where they cannot be finished a batch at a time."""
-        root = self._root
-        assert isinstance(root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
-        if isinstance(root, Insert) and not root.ends_as_whole:
-            return None
-        run = Run(context, ())
-        with Running(context, self.plan.root):
-            await root.begin(run)
-        return run
-
-    async def finish_rows(self, whole: Run) -> None:
-        """The last row of a COPY has come; `whole` is from `begin_rows`."""
-        root = self._root
-        assert isinstance(root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
-        with Running(whole.exec, self.plan.root):
-            await root.end(whole)
-            await whole.finish()
-
-    async def insert_rows(
-        self,
-        context: ExecContext,
-        rows: Sequence[Row],
-        blame: Callable[[int, DatabaseError], None],
-        whole: Run | None = None,
-    ) -> int:
-        """Insert rows of the target columns, for COPY; `blame` is told which row an error is about.
-
-        `whole`: from `begin_rows`; it is to be finished after the last row.
-        """
-        root = self._root
-        assert isinstance(root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
-        run = Run(context, ()) if whole is None else whole
-        count = done = 0
-        try:
-            for portion in portions(rows):
-                with Running(context, self.plan.root):
-                    count += await root.insert(portion, run)
-                done += len(portion)
-                await run.changed()
-        except DatabaseError as error:
-            if run.failed is not None:
-                blame(done + run.failed, error)
-            raise
-        if run.after and whole is None:
-            await run.finish()
-        return count
-
-    @property
-    def changes_rows(self) -> bool:
-        """Whether an INSERT stores other rows than it is given: triggers may change or skip them."""
-        return isinstance(self._root, Insert) and self._root.fires
-
-    async def insert_encoded(
-        self,
-        context: ExecContext,
-        portions: Sequence[Portion],
-        blame: Callable[[int, DatabaseError], None],
-        whole: Run | None = None,
-        source: Source | None = None,
-    ) -> int:
-        """As `insert_rows`, of rows that come encoded. Not where `changes_rows`. `source`: see `EncodedInsert`."""
-        root = self._root
-        assert isinstance(root, Insert), "COPY goes into an INSERT"
-        run = Run(context, ()) if whole is None else whole
-        insertion, done = EncodedInsert(root.target, source), 0
-        try:
-            for portion in portions:
-                await insertion.insert(portion, run)
-                done += len(portion.keys)
-                await run.changed()
-        except DatabaseError as error:
-            if run.failed is not None:
-                blame(done + run.failed, error)
-            raise
-        if run.after and whole is None:
-            await run.finish()
-        return done
-
-    async def check_rows(
-        self, context: ExecContext, rows: Sequence[Row], blame: Callable[[int, DatabaseError], None]
-    ) -> None:
-        """Raise what is wrong with a row by itself, for COPY; nothing is written."""
-        root = self._root
-        if isinstance(root, InsertThroughTriggers):
-            return  # no rule is known beforehand
-        assert isinstance(root, Insert), "COPY goes into an INSERT"
-        run = Run(context, ())
-        done = 0
-        try:
-            for portion in portions(rows):
-                await root.check(portion, run)
-                done += len(portion)
-                yield_point()
-        except DatabaseError as error:
-            if run.failed is not None:
-                blame(done + run.failed, error)
-            raise
-
-    # ---- EXPLAIN ANALYZE -------------------------------------------------------------------------
+    # ---- EXPLAIN ---------------------------------------------------------------------------------
 
     async def analyze(self, context: ExecContext, params: Sequence[Any], planning: Planning | None) -> list[str]:
-        """Run it, and say how many rows each node gave and how long it took."""
-        columns = self.explain_columns(context, params)
-        if columns and self._query is not None and self._query.was_large(Run(context, params)):
+        """Run the statement the ordinary way, and report how many rows each node gave and how long it took."""
+        columnar = self.explain_columnar(context, params)
+        if columnar and self._large_query is not None and self._large_query.was_large(Run(context, params)):
             async with aclosing(self.stream(context, params, 0, planning)) as batches:
                 count = sum([len(batch) async for batch in batches])
-            return [f"{columns[0]}  (actual rows={count})"]
+            return [f"{columnar[0]}  (actual rows={count})"]
         counters = Counters(context.eval)
-        measured = Executable.__new__(Executable)
-        measured.plan = self.plan
-        compiler = Compiler(counters.wrap)
-        measured._root, counters.scans = compiler.compile(self.plan.root), compiler.scans
-        measured._precautions, measured.has_effects = self._precautions, self.has_effects
-        measured.short, measured.one_row, measured._query = None, None, None
+        measured = Executable(self.plan, fast_paths=self._fast_paths, counters=counters)
         async with aclosing(measured.stream(context, params, 0, planning)) as batches:
             async for _ in batches:
                 pass
-        return self.plan.explain(counters.annotation) + columns
+        return self.explain(counters.annotation) + columnar
 
-    def explain_columns(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
-        """The lines of EXPLAIN about the columnar copy, where a query may read many rows."""
-        if self._query is None or context.large is None:
+    def explain(self, annotation: Callable[[Node], str] | None = None) -> list[str]:
+        """The lines of EXPLAIN: the plan, and its fast path if it has one."""
+        return self.plan.explain(annotation) + ([] if self.way == ways.ORDINARY else [f"Fast Path: {self.way}"])
+
+    def explain_columnar(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
+        """The lines of EXPLAIN about the columnar copy, for a query that may read many rows."""
+        if self._large_query is None or context.large is None:
             return []
-        return self._query.explain(Run(context, params), context.large)
-
-
-def compile_plan(plan: Plan, *, packed: bool = False) -> Executable:
-    """The plan, ready to run. `packed`: only `run` must give values; other ways may give packed rows."""
-    return Executable(plan, packed=packed)
+        return self._large_query.explain(Run(context, params), context.large)

@@ -21,9 +21,9 @@ class Precautions(NamedTuple):
     collects: bool
     """Whether a query may begin again, so that it hands out no row before it has all."""
     hides_own_writes: bool
-    """Whether it may read after it has written. It reads the tables as they were before."""
+    """Whether it may read after it has written. It must then see the tables as they were before."""
     needs_savepoint: bool
-    """Whether it may have written when it begins again."""
+    """Whether it may have written by the time it begins again, so that those writes must be taken back."""
     stops: bool
     """Whether a part of it may leave rows of another part untaken."""
     skips: bool

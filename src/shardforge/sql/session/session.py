@@ -1,11 +1,13 @@
-"""A session: one client's statements, in their transactions.
+"""A session prepares and runs the statements of one client.
 
-The session decides in which transaction a statement runs and what becomes of it. The executor runs queries, and
-`commands.dispatch` all other statements. A statement outside BEGIN runs in an implicit transaction that
-`finish_implicit` commits: at the end of a simple query's text, or at Sync.
+A planned statement tries a fast path first (`fastpath/choice.py`). If that declines, it runs the ordinary way: it is
+admitted (`transaction/admission.py`), and then its `Executable` runs it. All other statements are commands, which
+`commands/dispatch.py` carries out.
 
-Invariant: whatever a statement raises, the session is afterwards idle with nothing held, or in a failed block that
-takes only ROLLBACK, and holds only the locks of what a savepoint could still bring back.
+A statement outside BEGIN runs in an implicit transaction. The protocol commits that with `finish_implicit`, at the end
+of a simple query's text or at Sync.
+
+Invariant: whatever a statement raises, the session is afterwards idle and holds nothing, or it is in a failed block.
 Source: PostgreSQL 15, chapter 55.2.2 (simple and extended query), and ROLLBACK TO SAVEPOINT.
 """
 
@@ -24,18 +26,12 @@ from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
-from shardforge.sql.execute import ExecContext, Executable
-from shardforge.sql.execute.fastpath.at_once import AtOnce
-from shardforge.sql.execute.fastpath.onerow import ChangeByKey, OneRow
-from shardforge.sql.execute.fastpath.parameters import MissingRow
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.ddl.context import SessionDdl
-from shardforge.sql.session.fastpath.parked_rows import ParkedChange, ParkedRead
-from shardforge.sql.session.fastpath.routing.changes import RoutedChange
-from shardforge.sql.session.fastpath.routing.queries import route_query
+from shardforge.sql.session.fastpath.choice import try_fast_path
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.introspection import Introspection
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
@@ -46,11 +42,12 @@ from shardforge.sql.session.preparing.shared_plans import prepare_sent, prepare_
 from shardforge.sql.session.process import NO_ORIGIN, Origin
 from shardforge.sql.session.resources import temporary
 from shardforge.sql.session.results.cursors import close_cursors, cursor_over, returned
-from shardforge.sql.session.results.outcome import Outcome, Row, changed_one, selected
+from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.session.transaction import readiness, shared_snapshots
+from shardforge.sql.session.transaction import shared_snapshots
+from shardforge.sql.session.transaction.admission import Replanner, admit
 from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.repetition import repeated
@@ -59,7 +56,7 @@ T = TypeVar("T")
 
 
 class Session(TransactionControl):
-    """One client's session. Not for use by two tasks at once."""
+    """One client's session. Only one task at a time may use it."""
 
     def __init__(
         self,
@@ -86,12 +83,12 @@ class Session(TransactionControl):
     # ------------------------------------------------------------ preparing
 
     def prepare(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
-        """The single statement of `text`, ready to run; None for an empty text. Shared through the plan cache."""
+        """Make the single statement of a text ready to run, through the plan cache. An empty text gives None."""
         cached = self.cached(text, declared_types)
         if cached is not None:
             return cached
         if len(text) > COMMAND_TEXT_MAX:
-            takes_long()  # it will be planned, and each try would parse it
+            takes_long()  # it will have to be planned anyway, and a declined attempt would parse it twice
         statements = parse(text, with_literal_rows=True)
         if not statements:
             return None
@@ -100,7 +97,7 @@ class Session(TransactionControl):
         return prepare_sent(self, Request(text, tuple(declared_types)), statements[0])
 
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
-        """The statement from the plan cache, by its text or without its literals."""
+        """Look a statement up in the plan cache, by its exact text or by its text without the literals."""
         return find(self, Request(text, tuple(declared_types)))
 
     def prepare_part(
@@ -112,14 +109,17 @@ class Session(TransactionControl):
         part: str | None,
         lifts: bool = True,
     ) -> Prepared:
-        """A statement that another one runs, through the plan cache; see `Request`. A routine keeps its own plans."""
+        """Prepare a statement that is a part of another one, such as the query of DECLARE.
+
+        `part` names it within the text, so that the plan cache can keep it. A routine keeps its plans itself.
+        """
         if part is None or variables is not None:
             return self.prepare_parsed(statement, declared_types, variables=variables)
         request = Request(statement.text, tuple(declared_types), part, lifts=lifts)
         return prepare_shared(self, request, lambda: statement)
 
     def prepare_again(self, prepared: Prepared) -> Prepared:
-        """The statement over the present catalog. It may be under way, so it gets no new constants to run with."""
+        """Plan a statement again after DDL. It may be under way, so its literals do not become parameters."""
         if prepared.part is None:
             return self.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
         request = Request(prepared.text, prepared.declared_types, prepared.part, lifts=False)
@@ -132,18 +132,18 @@ class Session(TransactionControl):
         catalog: CatalogSnapshot | None = None,
         variables: Variables | None = None,
     ) -> Prepared:
-        """A parsed statement with a plan of its own; over `catalog` when it is to be seen otherwise than it is."""
+        """Plan a parsed statement without the plan cache. `catalog` takes the place of the session's own."""
         columns = dispatch.result_columns(statement.node, self, variables)
         return prepare_unshared(self, statement, declared_types, catalog or self.catalog, columns, variables)
 
     def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
-        """Bind a part of a routine, and note what it depends on. It may be kept while that `holds`."""
+        """Bind a part of a routine, and note what it depends on. The result is valid while `holds` is true of that."""
         return record(self, bind)
 
     # ------------------------------------------------------------ for SQL functions
 
     async def export_snapshot(self) -> str:
-        """The identifier of the snapshot, which is kept until the transaction ends. Raises: 25001."""
+        """Keep the snapshot for other sessions until the transaction ends, and return its name. Raises: 25001."""
         if self.savepoints:
             raise QueryError("cannot export a snapshot from a subtransaction", "25001")
         return shared_snapshots.export(self, await self.transaction().read_timestamp())
@@ -159,7 +159,10 @@ class Session(TransactionControl):
     # ------------------------------------------------------------ running
 
     def begin_statement(self, text: str) -> None:
-        """Note the statement's start, for now() and for pg_stat_activity."""
+        """Note that a statement begins, for now() and for pg_stat_activity.
+
+        Between two transactions, the session also adopts the changes of the node's configuration.
+        """
         self.statement_us = self.state_us = self.instance.clock.wall_us()
         if self.status == "I" and self._transaction is None:
             self.transaction_us = self.statement_us
@@ -177,109 +180,42 @@ class Session(TransactionControl):
         if self.stale is not None:
             self.stale.look(self._transaction)
 
-    def _reads_newest(self) -> bool:
-        """Whether a read of one row needs no transaction, and no lock that could have to be waited for."""
-        if self._transaction is not None or self.status != "I" or not self.settings.sees_newest:
-            return False
-        return not self.instance.catalog.locks.exclusive
+    def try_run(self, prepared: Prepared, params: Sequence[Any], is_last: bool = False) -> Outcome | Parked | None:
+        """Run a statement by a fast path: to its end, or up to the one call that it has to wait for.
 
-    def try_run(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
-        """Run a statement that need not wait, or up to the one call that it has to wait for.
-
-        None, or an error: nothing was changed, and `run` may be tried.
+        If this returns None or raises, nothing was changed, and the caller goes on with `run`.
+        `is_last` says that nothing can fail between this statement and `finish_implicit`, so it may commit by itself.
         """
         if self.status == "E":
             return None
         executable = prepared.executable
         if executable is None:
             return dispatch.try_run(self, prepared)
-        short = executable.short
-        if (short is None and executable.one_row is None) or self.instance.catalog.has_pending_ddl():
-            return None
-        if self.stale is not None and not self.stale.try_ready():
-            return None
-        params = prepared.arguments(params)
-        if short is not None and self._reads_newest() and self.is_fresh(prepared):
-            self.check_privileges(prepared)
-            return self._try_query(prepared, short, self.statement_context(), params)
-        return self._run_within(prepared, executable, params)
-
-    def try_run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome | Parked | None:
-        """As `try_run`, where nothing that can fail comes before `finish_implicit`. So it may commit by itself."""
-        one_row = None if prepared.executable is None else prepared.executable.one_row
-        if one_row is not None and self._is_alone(one_row) and not self.instance.catalog.has_pending_ddl():
-            routed = RoutedChange(self, prepared, one_row, params)
-            if self._try_lock_tables(prepared) and routed.find_leader():
-                return routed
-        return self.try_run(prepared, params)
-
-    def _is_alone(self, change: OneRow) -> bool:
-        """Whether a change would be all that its transaction does, at READ COMMITTED."""
-        if self.status != "I" or self.has_implicit_transaction or not change.is_self_contained:
-            return False
-        return self.settings.sees_newest and not self.read_only and self.commits_plainly
-
-    def _try_query(
-        self, prepared: Prepared, query: AtOnce, context: ExecContext, params: Sequence[Any]
-    ) -> Outcome | Parked | None:
-        if not query.reads_one_key and not self.coordinator.is_alone:
-            routed = route_query(self, prepared, context, params)
-            if routed is not None:
-                return routed
-        rows = query.try_rows(self._transaction, context, params)
-        if isinstance(rows, MissingRow):
-            return ParkedRead(self, prepared, rows, query) if self.stale is None else None
-        return selected(prepared.columns, rows)
-
-    def _run_within(self, prepared: Prepared, executable: Executable, params: Sequence[Any]) -> Outcome | Parked | None:
-        """As `try_run`, in the session's transaction."""
-        if self.stale is not None or self.settings.as_of:
-            return None
-        short, one_row = executable.short, executable.one_row
-        if one_row is not None and self.read_only:
-            return None
-        self.check_privileges(prepared)
-        context = self.statement_context()
-        transaction = context.transaction = self.transaction()
-        if not self._try_lock_tables(prepared):
-            return None
-        if 0 < transaction.snapshot < self.instance.catalog.changed:
-            return None  # its tables may have to be seen otherwise: `older_snapshot`
-        transaction.begin_statement()
-        if short is not None:
-            return self._try_query(prepared, short, context, params)
-        assert one_row is not None, "it is one or the other"
-        rows = None if transaction.writes.large else one_row.try_change(context, params)
-        if isinstance(rows, MissingRow):
-            assert isinstance(one_row, ChangeByKey), "a new row is not missed"
-            return ParkedChange(self, prepared, rows, one_row, transaction)
-        return changed_one(prepared.kind, prepared.columns, rows)
-
-    def _try_lock_tables(self, prepared: Prepared) -> bool:
-        """As `locked`, if that needs no waiting and no DDL came first."""
-        locks, owner = self.instance.catalog.locks, self.lock_owner
-        for table, mode, _ in prepared.locks:
-            if not locks.try_acquire(owner, table, mode):
-                return False
-        return self.is_fresh(prepared)
+        return try_fast_path(self, prepared, executable, params, is_last)
 
     async def run(
-        self, prepared: Prepared, params: Sequence[Any] = (), wanted: int = 0, *, declined: bool = False
+        self,
+        prepared: Prepared,
+        params: Sequence[Any] = (),
+        wanted: int = 0,
+        *,
+        is_last: bool = False,
+        declined: bool = False,
     ) -> Outcome:
-        """Run one statement. Raises what it raises; the caller then calls `fail`.
+        """Run one statement, by a fast path or the ordinary way. If this raises, the caller calls `fail`.
 
-        `wanted`: so many rows of a query are taken at most, all (0), or AS_FETCHED. `declined`: `try_run` would not.
+        `wanted` is the most rows that the caller takes of a query: a number, 0 for all, or AS_FETCHED.
+        `declined` says that the caller has already asked `try_run` in vain.
         """
         if self.status == "E":
             check_failed_block(self, prepared.node)
-        begun = None if declined else self.try_run(prepared, params)
-        outcome = await begun.wait() if isinstance(begun, Parked) else begun
+        attempt = None if declined else self.try_run(prepared, params, is_last)
+        outcome = await attempt.wait() if isinstance(attempt, Parked) else attempt
         if outcome is not None:
             return outcome
-        executable = prepared.executable
         if prepared.kind != "transactionstmt" and self.instance.catalog.has_pending_ddl():
-            await self.instance.catalog.catch_up()
-        if executable is None:
+            await self.instance.catalog.catch_up()  # also a command must see what its client has seen elsewhere
+        if prepared.executable is None:
             self.routines.bound = None
             try:
                 return await dispatch.run(self, prepared, params)
@@ -287,58 +223,42 @@ class Session(TransactionControl):
                 if error.position:
                     error.position += prepared.statement.offset
                 raise
-        params = prepared.arguments(params)
-        self.check_privileges(prepared)
-        context = self.statement_context()
-        stale = self.stale
-        if stale is not None:
-            stale.check(prepared)
-        transaction = context.transaction = self.transaction()
-        if stale is None:
-            transaction.begin_statement()
-        if prepared.locks or prepared.reads or prepared.needs or not self.is_current(prepared):
-            prepared = await readiness.made_ready(self, prepared, transaction, params)
-            executable = prepared.executable
-            if executable is None:  # a rule was made meanwhile
-                return await dispatch.run(self, prepared, params)
-        if stale is not None:
-            prepared = await stale.begin_statement(transaction, prepared, self.refreshed)
-            executable = prepared.executable
-            assert executable is not None, "checked to be a query"
-            return Outcome("SELECT", prepared.columns, batches=stale.stream(executable.stream(self.context(), params)))
-        planning = readiness.Replanner(self, prepared, executable)
+        params, context = prepared.arguments(params), self.statement_context()
+        prepared = await admit(self, prepared, context, params)
+        executable = prepared.executable
+        if executable is None:  # a rule was made meanwhile
+            return await dispatch.run(self, prepared, params)
+        self.instance.telemetry.count_ordinary_way(executable.way)
+        if self.stale is not None:
+            batches = self.stale.stream(executable.stream(self.context(), params))
+            return Outcome("SELECT", prepared.columns, batches=batches)
+        planning = Replanner(self, prepared, executable)
         if prepared.kind == "select":
             return Outcome("SELECT", prepared.columns, batches=await executable.open(context, params, wanted, planning))
         changed = await executable.run(context, params, 0, planning)
         return returned(prepared.tag, prepared.columns, changed.count, changed.rows)
 
-    async def run_last(self, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-        """As `run`, for a caller of `try_run_last` that can wait."""
-        begun = self.try_run_last(prepared, params)
-        outcome = await begun.wait() if isinstance(begun, Parked) else begun
-        return await self.run(prepared, params, declined=True) if outcome is None else outcome
-
     async def fetch_all(self, outcome: Outcome) -> tuple[list[Row], str]:
-        """All rows of an outcome, and its command tag."""
+        """Read all rows of an outcome, and return them with its command tag."""
         if outcome.batches is None:
             return outcome.rows or [], outcome.tag or ""
         rows: list[Row] = Pile([row async for batch in outcome.batches for row in batch])
         return rows, outcome.complete(len(rows))
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
-        """Run one statement to its end and commit it when outside a block: for embedded use and the server's own."""
+        """Run one statement to its end, and commit it unless a block is open. The embedded mode and the node use it."""
         self.begin_statement(text)
         result = await undone_by(preemptible(self._execute(text, params)), self.fail)
         self.state = "idle"
         return result
 
     async def _execute(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
-        alone = self.status == "I" and not self.has_implicit_transaction
+        is_whole_transaction = self.status == "I" and not self.has_implicit_transaction
         try:
             return await self._execute_once(text, params)
         except DatabaseError as error:
             failure = error
-        return await repeated(self, failure, lambda: alone, partial(self._execute_again, text, params))
+        return await repeated(self, failure, lambda: is_whole_transaction, partial(self._execute_again, text, params))
 
     async def _execute_again(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
         self.begin_statement(text)
@@ -349,24 +269,24 @@ class Session(TransactionControl):
         try:
             prepared = self.prepare(text)
             if prepared is not None:
-                result = await self.fetch_all(await run_undescribed(self.run_last, prepared, params))
+                result = await self.fetch_all(await run_undescribed(partial(self.run, is_last=True), prepared, params))
         except RecursionError:
             raise too_deep() from None
         await self.finish_implicit()
         return result
 
     async def close(self) -> None:
-        """The client is gone: roll back, free everything, also if a cursor cannot be closed or this is cancelled."""
+        """Roll back and free everything, because the client is gone. An error or a cancel skips none of the steps."""
         ended = followed_by(self.rollback(), partial(close_cursors, self.cursors))
         await followed_by(followed_by(ended, self._leave), self.routines.python.end)
 
     async def _leave(self) -> None:
-        """Give up advisory locks, channels, statements and temporary tables. Each goes also if one before it fails."""
+        """Give up advisory locks, channels, statements and temporary tables, even if one of these steps fails."""
         self.timer.stop()
         leaving = ExitStack()
         leaving.callback(self.forget_catalog)  # a session has cycles, so it may be freed long after its end
-        keeps = self.advisory_holds and temporary.schema_of(self)
-        leaving.callback(self.drop_temporary, self.advisory.keep() if keeps else None)
+        keeps_locks = self.advisory_holds and temporary.schema_of(self)
+        leaving.callback(self.drop_temporary, self.advisory.keep() if keeps_locks else None)
         leaving.callback(self.instance.remove, self)
         leaving.callback(self.channels.close)
         leaving.callback(release_all, self.prepared)

@@ -46,14 +46,12 @@ STATEMENTS = (
 CONTROL = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT s", "ROLLBACK TO s")
 
 
-async def outcome(session: Session, text: str, params: list[int], *, at_once: bool) -> Any:
+async def outcome(session: Session, text: str, params: list[int]) -> Any:
     """Rows and tag, or the error, of one statement as a connection runs it."""
     session.begin_statement(text)
     try:
         prepared = session.prepare(text, [23] * len(params))
         assert prepared is not None
-        if not at_once and prepared.executable is not None:
-            prepared.executable.short = prepared.executable.one_row = None
         result = await session.fetch_all(await session.run(prepared, params))
         await session.finish_implicit()
     except DatabaseError as error:
@@ -71,6 +69,7 @@ async def test_at_once_is_as_by_the_operators(seed: int) -> None:
             for text in filter(str.strip, TABLES.format(t=table).split(";")):
                 await run(session, text)
         fast, slow = session_of(node), session_of(node)
+        await run(slow, "SET shardforge.fast_paths_off = on")
         tags = set()
         for _ in range(200):
             params = []
@@ -81,8 +80,8 @@ async def test_at_once_is_as_by_the_operators(seed: int) -> None:
             else:
                 text = rng.choice(STATEMENTS)
                 params = [rng.randrange(6), rng.choice((0, 1, 2, 400, 2**31 - 1))]
-            one = await outcome(fast, text.format(t="fast"), params, at_once=True)
-            other = await outcome(slow, text.format(t="slow"), params, at_once=False)
+            one = await outcome(fast, text.format(t="fast"), params)
+            other = await outcome(slow, text.format(t="slow"), params)
             assert one == other, text
             tags.add(one[1])
             assert fast.status == slow.status

@@ -19,7 +19,8 @@ FOLDER = Path(__file__).parents[3] / "golden" / "plans"
 
 async def shown(session: Session, query: str, off: str) -> tuple[str, list[str]]:
     await run(session, f"SET shardforge.planner_off = '{off}'")
-    lines = [line for (line,) in await run(session, f"EXPLAIN (COSTS OFF) {query}") if not line.startswith("Columnar")]
+    explained = await run(session, f"EXPLAIN (COSTS OFF) {query}")
+    lines = [line for (line,) in explained if not line.startswith(("Columnar", "Fast Path"))]
     rows = [repr(row) for row in await run(session, query)]
     text = re.sub(r"after \d+ rows", "after N rows", "\n".join(lines))
     return text, rows if re.search(r"ORDER BY [^()]*$", query) else sorted(rows)

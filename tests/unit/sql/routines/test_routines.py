@@ -46,6 +46,7 @@ async def answers(node: Node, recorded: list[dict[str, Any]]) -> list[tuple[dict
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
+@pytest.mark.usefixtures("both_ways")
 async def test_routines_answer_as_postgresql_does(name: str) -> None:
     lines = SCRIPTS[name].read_text("utf-8").splitlines()
     async with running_node() as node:

@@ -22,6 +22,8 @@ from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, 
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.dml.target import ORDERED_ROWS_MAX, Changed, Target
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.fastpath.features import Feature, present
+from shardforge.sql.execute.fastpath.shortcuts import UPSERT_TOGETHER
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
@@ -166,12 +168,9 @@ class Conflict:
             self.updater = Updater(target, frozenset(dict(clause.assignments)), Tests(policies, options))
             self.updater.may_move = False
         evaluated = [values for values in (node.where, node.assigned) if values is not None]
-        self._are_apart = (
-            node.change.partitions is None
-            and not (node.change.within or target.fires or target.deferrable.any)
-            and all(tests is None for tests in (node.met, node.updated, options))
-            and not any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
-        )
+        tests = present((Feature.ROW_TESTS, any(one is not None for one in (node.met, node.updated, options))))
+        waits = any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
+        self._are_apart = not waits and UPSERT_TOGETHER.allows(target.features | tests, fast_paths=compiler.fast_paths)
         """Whether rows with different keys cannot tell in which order they are inserted and updated."""
 
     def _arbiters_of(self, row: Row, run: Run) -> _Arbiters:

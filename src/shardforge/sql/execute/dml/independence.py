@@ -1,4 +1,4 @@
-"""Whether the rows of an UPDATE or DELETE can be changed a portion at a time, with the result of all at once.
+"""Whether the rows of an UPDATE can be changed a portion at a time, with the result of all at once.
 
 They cannot where keys tie them together. A row may take the unique key that a later one gives up, and foreign keys act
 on all rows at the statement's end. Such rows take each step together, and wait in spools between the steps.
@@ -7,14 +7,8 @@ on all rows at the statement's end. Such rows take each step together, and wait 
 from __future__ import annotations
 
 from shardforge.sql.bind.walk import references
-from shardforge.sql.execute.dml.partitions import tables_of
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.plan.table_forms import space_of
-
-
-def deletes_independently(change: TableChange) -> bool:
-    """Whether no foreign key refers to the table, or to one of its partitions."""
-    return not any(part.referencing for part in tables_of(change))
 
 
 def updates_independently(change: TableChange, assigned: frozenset[int]) -> bool:

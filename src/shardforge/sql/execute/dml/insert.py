@@ -21,8 +21,10 @@ from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, has_plain_entries
+from shardforge.sql.execute.fastpath.features import Feature, present
+from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow
 from shardforge.sql.execute.fastpath.row_functions import insert_function
+from shardforge.sql.execute.fastpath.shortcuts import INSERT_ONE, LOCKS_AHEAD
 from shardforge.sql.execute.operators.basic import ValuesScan, spooled
 from shardforge.sql.execute.rows import may_wait, may_write
 from shardforge.sql.execute.spilling.spool import Spool
@@ -131,15 +133,12 @@ class RowMaker:
         return tuple(self._pick(source + (None,) * (len(self._defaults) + 2)))
 
     def one_row(self, values: Sequence[tree.Expression], returning: Returning | None) -> OneRow | None:
-        """The way of one row of VALUES, when nothing follows from it and nothing may wait."""
-        target = self._target
-        if self._default_may_wait or target.has_after_work or not has_plain_entries(target.writer.indexes):
-            return None
-        if returning is not None and returning.single is None:
+        """The fast path for one row of VALUES, unless a default or RETURNING may have to wait."""
+        if self._default_may_wait or (returning is not None and returning.single is None):
             return None
         numbered = self._storage_id if self.numbered else None
         insert = insert_function(values, self._default_values, self._order)
-        return InsertOne(insert, numbered, target, None if returning is None else returning.single)
+        return InsertOne(insert, numbered, self._target, None if returning is None else returning.single)
 
 
 class Insert(TableOperator):
@@ -171,15 +170,16 @@ class Insert(TableOperator):
             or any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
         )
         single = self._source.single if isinstance(self._source, ValuesScan) else None
-        if single is not None and self._conflict is None and tests == NO_TESTS:
+        features, fast_paths = target.features | present((Feature.ROW_TESTS, tests != NO_TESTS)), compiler.fast_paths
+        if single is not None and self._conflict is None and INSERT_ONE.allows(features, fast_paths=fast_paths):
             self.one_row = self._maker.one_row(single, self._returning)
         self._statement = statement
         self._lists_rows = all(isinstance(below, _LISTS) for below in nodes.all_below(node.source))
-        self._plain = self._conflict is None and tests == NO_TESTS and not (self.may_write or target.fires)
+        self._asks_ahead = self._conflict is None and LOCKS_AHEAD.allows(features, fast_paths=fast_paths)
 
     @cached_property
     def _locks(self) -> InsertLocks | None:
-        if not self._plain or self.target.table.partitioning:
+        if not self._asks_ahead or self.may_write:
             return None
         return InsertLocks(self._statement, self.target, numbered=self._maker.numbered)
 

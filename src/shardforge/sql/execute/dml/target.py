@@ -8,6 +8,7 @@ own: the row's protects them. Nor does a row whose key is a number that was allo
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge.scheduler.chunks import Pile
@@ -22,6 +23,14 @@ from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter, RowWrites
 from shardforge.sql.execute.dml.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
+from shardforge.sql.execute.fastpath.features import (
+    FOREIGN_KEYS,
+    INDEXES,
+    Feature,
+    features_of_change,
+    features_of_indexes,
+    present,
+)
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -82,6 +91,11 @@ class Target:
         """Whether triggers fire for a change of the table, or of one of its partitions."""
         self.journal = None if change.published_in is None else Journal(change.published_in, self.writer)
         self._affected: dict[frozenset[int], Affected] = {}
+
+    @cached_property
+    def features(self) -> Feature:
+        """The features of the table and its partitions, which decide what shortcuts a statement may take."""
+        return features_of_change(self.change)
 
     # ---- inserting -------------------------------------------------------------------------------
 
@@ -157,14 +171,20 @@ class Target:
         """Whether an updated row no longer belongs in the partition that has it."""
         return bool(self.change.within) and not self.rules.fits(change.new or (), ctx)
 
-    def only_entries(self, assigned: frozenset[int]) -> list[IndexWriter] | None:
-        """The indexes that an update of these columns concerns; None if it concerns the row's key or a foreign key."""
-        attnums, change = self.affected(assigned).changed, self.change
-        columns = [reference.key.columns for reference in change.references]
-        columns += [referencing.key.target_columns for referencing in change.referencing]
-        if change.partitions is not None or self._moves(attnums) or not all(map(attnums.isdisjoint, columns)):
-            return None
-        return self._touched(attnums, moves=False)
+    def indexes_of_update(self, assigned: frozenset[int]) -> list[IndexWriter]:
+        """The indexes whose entries an update of these columns may change, if the row keeps its key."""
+        return self._touched(self.affected(assigned).changed, moves=False)
+
+    def features_of_update(self, assigned: frozenset[int]) -> Feature:
+        """The `features`, without the indexes and foreign keys that an update of these columns leaves alone."""
+        changed, change = self.affected(assigned).changed, self.change
+        keys = present(
+            (FOREIGN_KEYS, any(changed.intersection(one.key.columns) for one in change.references)),
+            (Feature.REFERENCED, any(changed.intersection(one.key.target_columns) for one in change.referencing)),
+            (Feature.NEW_ROW_KEY, self._moves(changed)),
+        )
+        indexes = features_of_indexes(one.index for one in self.indexes_of_update(assigned))
+        return self.features & ~(FOREIGN_KEYS | Feature.REFERENCED | INDEXES) | keys | indexes
 
     def keeps_keys(self, old: Row, new: Row, assigned: frozenset[int], ctx: Any) -> bool:
         """Whether an update of these columns leaves a row's key and its unique entries as they are."""

@@ -16,15 +16,23 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
-from shardforge.sql.execute.dml.independence import deletes_independently, updates_independently
+from shardforge.sql.execute.dml.independence import updates_independently
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.fastpath.onerow import DeleteByKey, OneRow, UpdateByKey, has_plain_entries
+from shardforge.sql.execute.fastpath.features import Feature, present
+from shardforge.sql.execute.fastpath.onerow import DeleteByKey, UpdateByKey
 from shardforge.sql.execute.fastpath.row_functions import update_function
+from shardforge.sql.execute.fastpath.shortcuts import (
+    DELETE_BY_KEY,
+    DELETE_IN_PORTIONS,
+    LOCK_BEFORE_SNAPSHOT,
+    UPDATE_BY_KEY,
+    UPDATE_IN_PORTIONS,
+)
 from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
@@ -243,11 +251,6 @@ class Update(TableOperator):
         self._may_wait = may_wait(tuple(value for _, value in statement.assignments))
         self.may_write = self._may_wait and may_write(tuple(value for _, value in statement.assignments))
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
-        self._in_portions = (
-            statement.returning is None
-            and not self.target.fires
-            and updates_independently(node.change, self.updater.assigned)
-        )
         self._returning = (
             None
             if statement.returning is None
@@ -255,20 +258,20 @@ class Update(TableOperator):
                 node, result_layout(statement.row, writer.position, self._source.columns), compiler, self.target
             )
         )
-
-        self.one_row = self._by_key(node) if tests == NO_TESTS else None
-        scan = self._source.by_key(self._returning)
-        is_first = tests == NO_TESTS and all(trigger.row for trigger in self.target.table.triggers)
-        if is_first and scan is not None and scan.filter is None and not self._may_wait:
+        assigned, fast_paths = self.updater.assigned, compiler.fast_paths
+        features = self.target.features_of_update(assigned) | present((Feature.ROW_TESTS, tests != NO_TESTS))
+        self._in_portions = (
+            self._returning is None
+            and UPDATE_IN_PORTIONS.allows(features, fast_paths=fast_paths)
+            and updates_independently(node.change, assigned)
+        )
+        scan = None if self._may_wait else self._source.by_key(self._returning)
+        if scan is not None and UPDATE_BY_KEY.allows(features, fast_paths=fast_paths):
+            indexes = self.target.indexes_of_update(assigned)
+            update = update_function(statement, scan.node, self.target, has_entries=bool(indexes))
+            self.one_row = UpdateByKey(scan, self.target, indexes, update)
+        if scan is not None and scan.filter is None and LOCK_BEFORE_SNAPSHOT.allows(features, fast_paths=fast_paths):
             self.only_row = scan.access
-
-    def _by_key(self, node: nodes.Update) -> OneRow | None:
-        scan, target = self._source.by_key(self._returning), self.target
-        indexes = target.only_entries(self.updater.assigned)
-        if scan is None or self._may_wait or target.fires or indexes is None or not has_plain_entries(indexes):
-            return None
-        update = update_function(node.statement, scan.node, target, has_entries=bool(indexes))
-        return UpdateByKey(scan, target, indexes, update)
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were changed, the RETURNING rows)."""
@@ -342,17 +345,12 @@ class Delete(TableOperator):
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
         self._places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
-        self._in_portions = self._returning is None and not self.target.fires and deletes_independently(node.change)
-        self.one_row = self._by_key()
-
-    def _by_key(self) -> OneRow | None:
-        scan, target = self._source.by_key(self._returning), self.target
-        if scan is None or target.fires or target.change.referencing or target.change.partitions is not None:
-            return None
-        if not has_plain_entries(target.writer.indexes):
-            return None
-        returning = None if self._returning is None else self._returning.single
-        return DeleteByKey(scan, target, self._places, returning)
+        features, fast_paths = self.target.features, compiler.fast_paths
+        self._in_portions = self._returning is None and DELETE_IN_PORTIONS.allows(features, fast_paths=fast_paths)
+        scan = self._source.by_key(self._returning)
+        if scan is not None and DELETE_BY_KEY.allows(features, fast_paths=fast_paths):
+            returning = None if self._returning is None else self._returning.single
+            self.one_row = DeleteByKey(scan, self.target, self._places, returning)
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""

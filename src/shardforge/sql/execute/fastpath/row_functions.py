@@ -40,7 +40,7 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
         column: attnum for column, attnum in zip(scan.columns, scan.attnums, strict=True) if is_whole or column in used
     }
 
-    source = Source("def run(plan, transaction, key, stored, params, ctx):")
+    source = Source("def run(plan, store, key, stored, params, ctx):")
     name = source.name_of
     source.add(f"row = {name(RowReader(scan.table, list(read.values())).row)}(key, stored)" if read else "row = ()")
     source.add(f"row = {ExpressionWriter(source, layout_of(tuple(read))).row(values)} + row", "writes = None")
@@ -50,7 +50,7 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
     if is_whole:
         source.add(f"new = {name(rules.completed)}({name(picker(list(new.values())))}(row), ctx)")
         if has_entries:
-            source.add(f"writes = plan.entries(transaction, key, {name(picker(list(old.values())))}(row), new, ctx)")
+            source.add(f"writes = plan.entries(store, key, {name(picker(list(old.values())))}(row), new, ctx)")
             source.add("if writes is None: return None")
         source.add("row += new")
         new = {attnum: place for place, attnum in enumerate(writer.attnums, len(values) + len(read))}

@@ -100,7 +100,7 @@ def run(session: TransactionControl, prepared: Prepared, params: Sequence[Any]) 
 
 def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked | None:
     """`Session.try_run` for a plain COMMIT, and for a BEGIN that asks for what is so anyway."""
-    if prepared.kind != "transactionstmt":
+    if prepared.kind != "transactionstmt" or not session.settings.fast_paths:
         return None
     node = prepared.node["TransactionStmt"]
     if session.in_block:

@@ -17,7 +17,7 @@ from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction.readiness import Replanner, made_ready
+from shardforge.sql.session.transaction.admission import Replanner, admit
 from shardforge.sql.types.oids import TEXT
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -81,12 +81,12 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         lines = await _analyze(session, inner, values)
     elif is_unbound:
         inner.executable.check(None)
-        lines = inner.executable.plan.explain()
+        lines = inner.executable.explain()
     else:
         inner.executable.check(values)
         context = session.context()
         context.transaction = session.transaction()
-        lines = inner.executable.plan.explain() + inner.executable.explain_columns(context, values)
+        lines = inner.executable.explain() + inner.executable.explain_columnar(context, values)
     lines = [visible_types(line, session.catalog, session.search_path) for line in lines]
     form = options["format"]
     if form != "text":
@@ -124,7 +124,7 @@ def _explain_steps(prepared: Prepared) -> list[str]:
     for step in prepared.steps or ():
         found = step.prepared
         if found.executable is not None:
-            own = found.executable.plan.explain()
+            own = found.executable.explain()
         else:
             own = _explain_steps(found) if found.steps is not None else ["Utility Statement"]
         lines += ["", *own]
@@ -133,20 +133,13 @@ def _explain_steps(prepared: Prepared) -> list[str]:
 
 async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]) -> list[str]:
     assert inner.executable is not None, "checked by the caller"
-    context, stale = session.context(), session.stale
-    transaction = context.transaction = session.transaction()
-    if stale is None:
-        transaction.begin_statement()
-    else:
-        stale.check(inner)
-    inner = await made_ready(session, inner, transaction)
-    if stale is not None:
-        inner = await stale.begin_statement(transaction, inner, session.refreshed)
+    context = session.context()
+    inner = await admit(session, inner, context)
     executable = inner.executable
     if executable is None:  # a rule was made meanwhile
         raise serialization_failure(cause="change of a definition")
     begun_ns = session.instance.clock.monotonic_ns()
-    planning = Replanner(session, inner, executable) if stale is None else None
+    planning = Replanner(session, inner, executable) if session.stale is None else None
     return [*await executable.analyze(context, params, planning), _time_since(session, begun_ns)]
 
 

@@ -1,8 +1,4 @@
-"""Statements about one key that are parked while its leader is asked. They need no snapshot, though they wait.
-
-The row may have been committed together with DDL meanwhile. So a statement goes on only if the catalog is still the one
-that it began with, and is not marked (rule R9).
-"""
+"""Statements about one key that are parked while its leader is asked. They need no snapshot, though they wait."""
 
 from __future__ import annotations
 
@@ -10,25 +6,24 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
 from shardforge.shard.calls.messages import Found, Granted, MovedError, ReadKeys
 from shardforge.shard.calls.replies import Awaited
-from shardforge.sql.execute.fastpath.at_once import AtOnce
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import MissingRow
+from shardforge.sql.execute.fastpath.row_stores import InTransaction
+from shardforge.sql.execute.fastpath.short_query import ShortQuery
+from shardforge.sql.session.fastpath.parked_call import ParkedCall
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome, changed_one, selected
-from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.state import SessionState
+from shardforge.telemetry import ways
 from shardforge.txn.coordinator import Transaction, WaitPolicy
 from shardforge.txn.locking import note_row, wait_policy
 
 
-class _ParkedForRow(Parked):
-    def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow) -> None:
-        super().__init__()
-        self._session = session
-        self._prepared = prepared
+class _ParkedForRow(ParkedCall):
+    def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, way: str) -> None:
+        super().__init__(session, prepared, way)
         self._missing = missing
         self._shard = session.coordinator.router.shard_of(missing.key)
-        self._awaited: Awaited | None = None
         self._value: bytes | None = None
 
     def _follow_leader(self) -> None:
@@ -39,20 +34,12 @@ class _ParkedForRow(Parked):
         if awaited is not None:  # else the reply has run, and may have made the next call
             self._awaited = awaited
 
-    def give_up(self) -> None:
-        if self._awaited is not None:
-            self._awaited.give_up()
-
-    def _plan_stands(self) -> bool:
-        session = self._session
-        return not session.instance.catalog.has_pending_ddl() and session.has_same_catalog()
-
 
 class ParkedRead(_ParkedForRow):
     """A query of one key. Outside a transaction it holds no table lock."""
 
-    def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, query: AtOnce) -> None:
-        super().__init__(session, prepared, missing)
+    def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, query: ShortQuery) -> None:
+        super().__init__(session, prepared, missing, ways.PARKED_READ)
         self._query = query
 
     def send(self) -> None:
@@ -68,13 +55,9 @@ class ParkedRead(_ParkedForRow):
         else:
             self.wake(answer)
 
-    def try_finish(self) -> Outcome | None:
-        """Make the result, unless DDL is under way, or this process may have missed some (rule R8)."""
-        session, missing = self._session, self._missing
-        if session.open_transaction is None and session.instance.catalog.locks.exclusive:
-            return None
-        if not self._plan_stands() or not session.coordinator.holds_lease():
-            return None
+    def try_outcome(self) -> Outcome | None:
+        """Make the result of the row."""
+        missing = self._missing
         rows = self._query.rows_of(missing.context, missing.ctx, missing.key, self._value)
         return selected(self._prepared.columns, rows)
 
@@ -90,7 +73,7 @@ class ParkedChange(_ParkedForRow):
         change: ChangeByKey,
         transaction: Transaction,
     ) -> None:
-        super().__init__(session, prepared, missing)
+        super().__init__(session, prepared, missing, ways.PARKED_CHANGE)
         self._change = change
         self._transaction = transaction
 
@@ -122,15 +105,17 @@ class ParkedChange(_ParkedForRow):
         super().give_up()
         self._transaction.row_locks.withdraw(self._transaction, self._shard, (self._missing.key,))
 
-    def try_finish(self) -> Outcome | None:
-        """Change the row. The lock of one that was deleted meanwhile has to be free again first."""
-        if self._transaction.row_locks.returning is not None or not self._plan_stands():
+    def try_outcome(self) -> Outcome | None:
+        """Change the row. If it was deleted meanwhile, its lock has to be free again first."""
+        if self._transaction.row_locks.returning is not None:
             return None
-        missing, prepared = self._missing, self._prepared
-        rows = self._change.change_locked(missing.context, missing.ctx, missing.key, self._value)
-        return changed_one(prepared.kind, prepared.columns, rows)
+        missing, store = self._missing, InTransaction(self._transaction)
+        rows = self._change.change_locked(store, missing.ctx, missing.key, self._value)
+        if rows is not None:
+            self._change.count(missing.context.usage, store.is_found, bool(rows))
+        return changed_one(self._prepared.kind, self._prepared.columns, rows)
 
     async def answered(self) -> None:
-        """Also wait for what `try_finish` needs."""
+        """Also wait for what `try_outcome` needs."""
         await super().answered()
         await self._transaction.settle_locks()

@@ -28,7 +28,7 @@ RETURNING_BYTES_MAX: Final = 1 << 13
 """A receipt stores the row, and the server sends it without a pause."""
 RESULT_BYTES_MAX: Final = 1 << 16
 FREE_DECLINES: Final = 2
-"""So many declines in a row have no consequence: the leader has had to plan, or a key was busy."""
+"""The first two declines in a row have no consequence: the leader has had to plan, or a key was busy."""
 DECLINES_MAX: Final = 12
 """From then on, about one statement in a thousand tries."""
 _ALWAYS_SENT: Final = frozenset(
@@ -39,33 +39,33 @@ _ALWAYS_SENT: Final = frozenset(
 """Each value of these types has a text and a binary form."""
 
 
-class Standing:
+class Backoff:
     """How a plan has fared at one node. Each further decline in a row doubles the statements that do not try."""
 
     def __init__(self) -> None:
         self.is_known = False
-        """Whether the node had the plan when it last told."""
+        """Whether the node had the plan at its last answer."""
         self._declines = 0
-        self._left_out = 0
+        self._executions_to_skip = 0
 
     def may_try(self) -> bool:
         """Whether the present statement is worth a call."""
-        if self._left_out:
-            self._left_out -= 1
+        if self._executions_to_skip:
+            self._executions_to_skip -= 1
             return False
         return True
 
     def succeeded(self) -> None:
         """The node has run the plan."""
-        self.is_known, self._declines, self._left_out = True, 0, 0
+        self.is_known, self._declines, self._executions_to_skip = True, 0, 0
 
     def declined(self, reason: int = 0) -> None:
         """It has not. The calls that were under way together count as one."""
         if reason == UNKNOWN_PLAN:
             self.is_known = False
-        if not self._left_out:
+        if not self._executions_to_skip:
             self._declines = min(self._declines + 1, DECLINES_MAX)
-            self._left_out = ((1 << self._declines) - 1) >> FREE_DECLINES
+            self._executions_to_skip = ((1 << self._declines) - 1) >> FREE_DECLINES
 
 
 class Signature:
@@ -103,8 +103,8 @@ class Route:
         self._types = [column.type for column in executable.plan.columns or ()]
         self.is_always_sent = all(_is_always_sent(element_of(oid) or oid) for oid in self._types)
         """Whether no row of the result can fail on its way to a client of UTF-8."""
-        self._prefix: Function | None = None if executable.short is None else confinement_of(executable.plan.root)
-        self._standings: dict[int, Standing] = {}
+        self._prefix: Function | None = None if executable.short_query is None else confinement_of(executable.plan.root)
+        self._backoffs: dict[int, Backoff] = {}
         self._is_signed = False
         self._signature: Signature | None = None
         self._results: RowCodec | None = None
@@ -118,11 +118,11 @@ class Route:
             return None
         return found
 
-    def standing_at(self, node: int) -> Standing:
+    def backoff_at(self, node: int) -> Backoff:
         """How the plan has fared at a node."""
-        found = self._standings.get(node)
+        found = self._backoffs.get(node)
         if found is None:
-            found = self._standings[node] = Standing()
+            found = self._backoffs[node] = Backoff()
         return found
 
     def signature(self) -> Signature | None:

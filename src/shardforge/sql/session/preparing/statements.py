@@ -15,7 +15,7 @@ from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.bind.typenames import type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute import compile_plan
+from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
@@ -135,10 +135,11 @@ def planned(
     declared_types: tuple[int, ...] = (),
 ) -> Prepared:
     """A bound statement, ready to run."""
-    catalog = _recording(environment)
-    plan_ = plan(bound, catalog, replica=environment.settings.replica, off=environment.settings.planner_off)
+    catalog, settings = _recording(environment), environment.settings
+    plan_ = plan(bound, catalog, replica=settings.replica, off=settings.planner_off)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
-    executable, later_free = compile_plan(plan_, packed=environment.variables is None), None
+    executable = Executable(plan_, packed=environment.variables is None, fast_paths=settings.fast_paths)
+    later_free = None
     if len(statement.text) > LONG_TEXT:
         free_tree_later([bound, plan_])
         later_free = LaterFree(executable)

@@ -323,6 +323,7 @@ _TABLE = [
     Parameter("plpgsql.variable_conflict", "error", _one_of("error", "use_variable", "use_column")),
     Parameter("shardforge.columnar", "on", switch),
     Parameter("shardforge.commit_key", "", _commit_key),
+    Parameter("shardforge.fast_paths_off", "off", lambda value: "on" if value.lower() == "all" else switch(value)),
     Parameter("shardforge.planner_off", "", _planner_off),
     Parameter(VERSION_SETTING, _TOLD[VERSION_SETTING], _version, read_only=True),
     Parameter("shardforge.skip_damaged", "off", switch),

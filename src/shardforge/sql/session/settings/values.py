@@ -111,6 +111,7 @@ class Settings:
         self.logs_statements = current["log_statement"] != "none"
         self.backslashes_escape = current["standard_conforming_strings"] == "off"
         self.planner_off = current["shardforge.planner_off"]
+        self.fast_paths = current["shardforge.fast_paths_off"] == "off"
         self.columnar = current["shardforge.columnar"] == "on"
         self.skip_damaged = current["shardforge.skip_damaged"] == "on"
         self.lock_timeout_ms = milliseconds(current["lock_timeout"])
@@ -131,6 +132,8 @@ class Settings:
             self.user = self.definer.name
         self.binding: tuple[str, ...] = (self.user, *_binding_of(current))
         """The settings that the meaning of a statement's text depends on: part of the key of cached plans."""
+        if not self.fast_paths:  # only then, because a routed plan must have the same key in every release
+            self.binding += ("fast_paths_off",)
 
     def binding_values(self) -> dict[str, str]:
         """The defaults with which other settings have the same `binding`."""

@@ -54,7 +54,7 @@ class TransactionControl(SessionState):
         transaction = self._transaction
         if transaction is None or not transaction.has_written or not self.commits_plainly:
             return None
-        return ParkedCommit(self, transaction)
+        return ParkedCommit(self, transaction) if self.settings.fast_paths else None
 
     def try_conclude(self) -> bool:
         """End a transaction whose parked commit has succeeded. False: `commit` has to wait for the rest of that."""

@@ -12,6 +12,8 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import empty_at_commit, execute_ddl
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.replication.dependents import note_refilled
+from shardforge.sql.execute.fastpath.features import features_of_table
+from shardforge.sql.execute.fastpath.shortcuts import EMPTY_BY_DELETE
 from shardforge.sql.parse import parse
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.resources import temporary
@@ -60,7 +62,7 @@ async def _finish(session: SessionState, transaction: Transaction) -> None:
 
 
 async def _obey(session: SessionState, transaction: Transaction, schema_name: str) -> None:
-    catalog, locks = session.catalog, session.instance.catalog.locks
+    catalog, locks, fast_paths = session.catalog, session.instance.catalog.locks, session.settings.fast_paths
     schema = catalog.schema_by_name(schema_name)
     assert schema is not None, "asked only when there is one"
     tables = [t for t in catalog.relations_of_schema(schema.id) if isinstance(t, Table) and t.on_commit]
@@ -75,7 +77,7 @@ async def _obey(session: SessionState, transaction: Transaction, schema_name: st
             continue  # nothing was written
         elif session.catalog.table_by_id(table.id) is None or table.partitioning is not None:
             continue  # it went with its parent, or has no rows of its own
-        elif table.referenced_by or table.rules or table.triggers or table.row_security or transaction.writes.large:
+        elif transaction.writes.large or not EMPTY_BY_DELETE.allows(features_of_table(table), fast_paths=fast_paths):
             transaction.begin_statement()
             await empty_at_commit(_LastDdl(session, transaction), table)
         else:

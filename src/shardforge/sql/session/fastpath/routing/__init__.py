@@ -1,8 +1,8 @@
 """This package lets the leader of a shard run a short statement, so that the statement takes one call.
 
-    the session's process                                       the leader's process
-    changes, queries    fingerprint and parameters      ->      guests      the same plan, made from the text
-    route               what a plan keeps about that    <-      stand_ins   all that its expressions may ask
+    the session's process                                   the leader's process
+    changes, queries    fingerprint and parameters    ->    routed_plans    the same plan, made from the text
+    requests            make the `messages`           <-    stand_ins       all that its expressions may ask
 
 The session checks privileges, holds the table locks and counts the rows.
 

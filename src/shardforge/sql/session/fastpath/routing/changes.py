@@ -15,50 +15,55 @@ from shardforge.scheduler.yielding import DeclinedError, run_or_decline, run_to_
 from shardforge.shard.calls.messages import DECLINED, ChangeDeclined, ChangeMade
 from shardforge.shard.leader.local import Draft
 from shardforge.shard.state.weights import size_of
-from shardforge.sql.execute.fastpath.onerow import ChangeByKey, InsertOne, NewRow, OneRow, add_row
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey, InsertOne, OneRow
 from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.fastpath.row_stores import AtLeader, NewRow
 from shardforge.sql.session.fastpath.routing import messages
 from shardforge.sql.session.fastpath.routing.messages import FILTERED, AddRow
 from shardforge.sql.session.fastpath.routing.requests import request_for
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.route import REQUEST_BYTES_MAX, Route, Standing
+from shardforge.sql.session.plan_cache.route import REQUEST_BYTES_MAX, Backoff, Route
 from shardforge.sql.session.results.outcome import Outcome, Row, changed_one
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.transaction import commit
+from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.sql.types.encodings import UTF8
+from shardforge.telemetry import ways
 from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.lone_change import LoneChange
 
 _ANY_NODE: Final = 0
-"""An INSERT does its work before it knows its node, so it has one standing for all."""
+"""An INSERT does its work before it knows its node, so it has one backoff for all."""
 
 
-def change_in(draft: Draft, change: ChangeByKey, route: Route, ctx: Parameters) -> bytes:
+def change_in(draft: Draft, change: ChangeByKey, route: Route, context: ExecContext, ctx: Parameters) -> bytes:
     """Compute an UPDATE or DELETE at its leader, and return the result for its session. Raises DeclinedError."""
-    rows = change.draft(draft, ctx)
+    store = AtLeader(draft)
+    rows = change.change_key(store, context, ctx, draft.key)
+    if not isinstance(rows, list):
+        raise DeclinedError
     if rows:
         return route.encode_returned(rows[0])
-    return b"" if rows is None else FILTERED
+    return FILTERED if store.is_found else b""
 
 
 class RoutedChange(Parked):
-    """Such a statement. Once it is sent, it can be taken back only while it waits for a lock."""
+    """A lone change. Once it is sent, it can be taken back only while it waits for a lock."""
 
     def __init__(self, session: TransactionControl, prepared: Prepared, change: OneRow, params: Sequence[Any]) -> None:
-        """Raises: 42501."""
         super().__init__()
         self._session = session
         self._prepared = prepared
         self._change = change
         self._params = params
-        session.check_privileges(prepared)
         self._context = session.statement_context()
         self._ctx = Parameters(self._context, prepared.arguments(params))
         self.position = session.instance.catalog.position
         """The entry of the catalog's log at which its plan is in force."""
         self._route = prepared.route()
-        self._standing: Standing | None = None
+        self._backoff: Backoff | None = None
         self._new: NewRow | None = None
         self._returned = b""
         self._request: bytes | None = None
@@ -76,9 +81,9 @@ class RoutedChange(Parked):
             return False
         change = self._change
         if isinstance(change, InsertOne):
-            standing = self._standing = self._route.standing_at(_ANY_NODE)
-            if standing.may_try() and not self._place_new_row(change):
-                standing.declined()
+            backoff = self._backoff = self._route.backoff_at(_ANY_NODE)
+            if backoff.may_try() and not self._place_new_row(change):
+                backoff.declined()
         else:
             assert isinstance(change, ChangeByKey), "it is one or the other"
             self._place_key(change.access.key((), self._ctx))
@@ -93,20 +98,23 @@ class RoutedChange(Parked):
         shard = None if key is None else session.coordinator.lone_shard(key)
         if key is None or shard is None:
             return
-        standing = self._standing = self._route.standing_at(shard.node)
-        if not standing.may_try():
+        backoff = self._backoff = self._route.backoff_at(shard.node)
+        if not backoff.may_try():
             return
         if shard.local is None:
-            self._request = request_for(session, self._prepared, standing, ctx.params, ctx.eval)
+            self._request = request_for(session, self._prepared, backoff, ctx.params, ctx.eval)
             if self._request is None:
                 return
         self._call = LoneChange(session.coordinator, shard, key, self._answered)
 
     def _place_new_row(self, change: InsertOne) -> bool:
         coordinator, catalog = self._session.coordinator, self._session.instance.catalog
+        new = self._new = NewRow()
         try:
-            new = self._new = change.new_row(self._context, self._ctx)
-            self._returned = self._route.encode_returned(new.returned)
+            rows = change.try_change(new, self._context, self._ctx)
+            if rows is None:
+                return False
+            self._returned = self._route.encode_returned(rows[0])
         except (DatabaseError, DeclinedError):  # the ordinary way may meet a duplicate key before this error
             return False
         shard = coordinator.lone_shard(new.key)
@@ -140,13 +148,13 @@ class RoutedChange(Parked):
             raise DeclinedError
         if isinstance(self._change, ChangeByKey):
             try:
-                return change_in(draft, self._change, self._route, self._ctx)
+                return change_in(draft, self._change, self._route, self._context, self._ctx)
             except DeclinedError:
                 if self._session.open_transaction is not None:  # it must not wait, as in `send`
                     draft.blocker = None
                 raise
         assert self._new is not None, "the row was made for its key"
-        add_row(draft, self._new.vacant, self._new.writes)
+        AtLeader(draft).add_row(self._new.vacant, self._new.writes)
         return b""
 
     def _answered(self, answer: ChangeMade | ChangeDeclined | DatabaseError) -> None:
@@ -166,13 +174,16 @@ class RoutedChange(Parked):
     # ---- after it --------------------------------------------------------------------------------
 
     def try_finish(self) -> Outcome | None:
-        """End the transaction of a change that was made."""
+        """End the transaction of a change that was made. If it found no row, no commit has confirmed its plan."""
         answer = self._answer
-        return run_to_end(self._conclude, answer) if isinstance(answer, ChangeMade) else None
+        if isinstance(answer, ChangeMade) and (answer.timestamp or is_still_admitted(self._session)):
+            return run_to_end(self._conclude, answer)
+        return None
 
     def _conclude(self, made: ChangeMade) -> Outcome | None:
-        assert self._standing is not None, "it has found its leader"
-        self._standing.succeeded()
+        assert self._backoff is not None, "it has found its leader"
+        self._backoff.succeeded()
+        self._session.instance.telemetry.ways[ways.LONE_CHANGE].taken += 1
         is_changed, result = bool(made.timestamp), self._returned or made.result
         self._change.count(self._context.usage, is_changed or result == FILTERED, is_changed)
         self._session.conclude_alone()
@@ -183,9 +194,9 @@ class RoutedChange(Parked):
 
     async def finish(self) -> Outcome | None:
         """Wait for the outcome. A change that was declined runs again, with the table locks that it has."""
-        session, call, standing = self._session, self._call, self._standing
+        session, call, backoff = self._session, self._call, self._backoff
         assert call is not None, "it was sent"
-        assert standing is not None, "it has found its leader"
+        assert backoff is not None, "it has found its leader"
         try:
             await self._decision(call)
         except BaseException:
@@ -195,15 +206,17 @@ class RoutedChange(Parked):
         finally:
             if call.undecided:
                 commit.keep_tables(session, call)
+        outcome = self.try_finish()
+        if outcome is None:
+            session.instance.telemetry.ways[ways.LONE_CHANGE].declined += 1
         if not isinstance(self._answer, ChangeDeclined):
-            return self.try_finish()
+            return outcome
         # Any DDL declines all changes that wait for a row. As transactions they would make the next ones wait longer.
         is_routed_again = session.instance.catalog.position != self.position and not self._is_second_try
         if not is_routed_again:
-            standing.declined(self._answer.reason)
+            backoff.declined(self._answer.reason)
         try:
-            try_run = session.runner.try_run_last if is_routed_again else session.runner.try_run
-            again = run_or_decline(try_run, self._prepared, self._params)
+            again = run_or_decline(session.runner.try_run, self._prepared, self._params, is_routed_again)
         except DeclinedError:
             return None
         if isinstance(again, RoutedChange):
@@ -223,5 +236,5 @@ class RoutedChange(Parked):
         await commit.await_decision(self._session.instance, call)
         if self._answer is None:
             raise unknown_outcome()
-        if isinstance(self._answer, ChangeDeclined):
+        if not (isinstance(self._answer, ChangeMade) and self._answer.timestamp):
             raise cancelled

@@ -9,14 +9,14 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.session.fastpath.routing import messages
 from shardforge.sql.session.fastpath.routing.messages import PlanText, RunPlan
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.plan_cache.route import Standing
+from shardforge.sql.session.plan_cache.route import Backoff
 from shardforge.sql.session.state import SessionState
 
 TEXT_MAX: Final = 1 << 14
 
 
 def request_for(
-    session: SessionState, prepared: Prepared, standing: Standing, params: Sequence[Any], times: EvalContext
+    session: SessionState, prepared: Prepared, backoff: Backoff, params: Sequence[Any], times: EvalContext
 ) -> bytes | None:
     """A `RunPlan`. None: the statement cannot travel. Only a whole, shared one can be made again from its text."""
     signature = prepared.route().signature() if prepared.part == "" and len(prepared.text) <= TEXT_MAX else None
@@ -25,7 +25,7 @@ def request_for(
         return None
     catalog, settings = session.instance.catalog, session.settings
     text: PlanText | None = None
-    if not standing.is_known:
+    if not backoff.is_known:
         lifts = prepared.constants is not None or prepared.gathered is not None
         text = PlanText(session.database, settings.binding_values(), prepared.text, prepared.declared_types, lifts)
     formats = (settings.extra_float_digits, settings.bytea_output, settings.client_encoding)

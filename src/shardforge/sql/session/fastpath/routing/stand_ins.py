@@ -24,7 +24,7 @@ ELSEWHERE: Final[Any] = _StandIn()
 """It stands for the session itself, and for its clock."""
 
 
-class GuestCatalog(_StandIn):
+class RoutedCatalog(_StandIn):
     """The labels of enums and the fields of row types, which are the same for every session."""
 
     def __init__(self, snapshot: CatalogSnapshot) -> None:
@@ -33,12 +33,12 @@ class GuestCatalog(_StandIn):
         self.row_fields, self.declared_types = functions.row_fields, functions.declared_types
 
 
-class GuestSettings(_StandIn):
+class RoutedSettings(_StandIn):
     """The settings that a plan was bound with, and those that each call brings."""
 
     version = 0
     """No setting changes amid a statement."""
-    catalog: GuestCatalog
+    catalog: RoutedCatalog
     transaction_us: int
     extra_float_digits: int
     bytea_output: str

@@ -15,14 +15,15 @@ from shardforge.shard.calls.messages import ChangeDeclined, QueryRows
 from shardforge.shard.leader.local import Draft
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable
-from shardforge.sql.execute.fastpath.onerow import ChangeByKey, add_row
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.fastpath.row_stores import AtLeader
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.session.fastpath.routing import messages
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange, change_in
 from shardforge.sql.session.fastpath.routing.messages import AddRow, PlanText, RunPlan
-from shardforge.sql.session.fastpath.routing.stand_ins import ELSEWHERE, GuestCatalog, GuestSettings
+from shardforge.sql.session.fastpath.routing.stand_ins import ELSEWHERE, RoutedCatalog, RoutedSettings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import Recent
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -36,10 +37,10 @@ from shardforge.sql.session.state import SessionState
 INTERRUPTIBLE = False  # all calls share its state
 
 PLANNING_MAX: Final = 8
-"""So many plans are made at a time. The texts of further ones come again."""
+"""At most eight plans are made at a time. The texts of further ones come again."""
 
 
-class _Guest:
+class _RoutedPlan:
     """A plan, and the context in which it runs for all its senders."""
 
     def __init__(self, planner: SessionState, prepared: Prepared, executable: Executable, signature: Signature) -> None:
@@ -49,7 +50,7 @@ class _Guest:
         self._signature = signature
         self._dependencies = prepared.dependencies
         self._checked = -1
-        self._settings = GuestSettings(planner.settings)
+        self._settings = RoutedSettings(planner.settings)
         self.context = ExecContext(
             coordinator=planner.coordinator,
             eval=EvalContext(
@@ -67,7 +68,7 @@ class _Guest:
             if self._dependencies.broken_by(catalog):
                 return False
             self._checked = catalog.version
-            self._settings.catalog = self.context.eval.catalog = GuestCatalog(catalog)
+            self._settings.catalog = self.context.eval.catalog = RoutedCatalog(catalog)
         return True
 
     def enter(self, request: RunPlan) -> Parameters:
@@ -79,13 +80,13 @@ class _Guest:
         return Parameters(self.context, self._signature.decode(request.params))
 
 
-class Guests:
+class RoutedPlans:
     """Runs other sessions' statements. Leaders call it under `run_or_decline`, and take an exception for a decline."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._catalog = instance.catalog
-        self._plans: Recent[_Guest] = Recent(instance.plans.size_max)
+        self._plans: Recent[_RoutedPlan] = Recent(instance.plans.size_max)
         self._planning: set[bytes] = set()
 
     def change(self, change: bytes | RoutedChange, draft: Draft) -> bytes | ChangeDeclined:
@@ -96,44 +97,42 @@ class Guests:
         request = messages.decode(change)
         self._check_catalog(request.defined, request.position)
         if isinstance(request, AddRow):
-            add_row(draft, request.vacant, request.writes)
+            AtLeader(draft).add_row(request.vacant, request.writes)
             return b""
-        guest = self._guest(request)
-        if guest is None:
+        plan = self._plan_of(request)
+        if plan is None:
             return ChangeDeclined(UNKNOWN_PLAN)
-        one_row = guest.executable.one_row
+        one_row = plan.executable.one_row
         assert isinstance(one_row, ChangeByKey), "no other change has a fingerprint"
-        return change_in(draft, one_row, guest.route, guest.enter(request))
+        return change_in(draft, one_row, plan.route, plan.context, plan.enter(request))
 
     def query(self, query: bytes) -> QueryRows | ChangeDeclined:
         """Answer a short query from the newest rows."""
         request = messages.decode(query)
         assert isinstance(request, RunPlan), "a query has a plan"
         self._check_catalog(request.defined, request.position)
-        guest = self._guest(request)
-        if guest is None:
+        plan = self._plan_of(request)
+        if plan is None:
             return ChangeDeclined(UNKNOWN_PLAN)
-        short, counts = guest.executable.short, guest.context.usage.counts
+        short, counts = plan.executable.short_query, plan.context.usage.counts
         counts.clear()
-        rows = None if short is None else short.try_rows(None, guest.context, guest.enter(request).params)
+        rows = None if short is None else short.try_rows(None, plan.context, plan.enter(request).params)
         if not isinstance(rows, list):
             raise DeclinedError
         used = [(oid, one.scans, one.rows_read) for oid, one in counts.items()]
-        return QueryRows(guest.route.encode_rows(rows, RESULT_BYTES_MAX), used)
+        return QueryRows(plan.route.encode_rows(rows, RESULT_BYTES_MAX), used)
 
     def _check_catalog(self, defined: int, position: int) -> None:
         """Decline unless the sender has the definitions that go with the newest rows (rule R9)."""
         catalog = self._catalog
-        if catalog.has_pending_ddl() or not catalog.coordinator.holds_lease():
-            raise DeclinedError
-        if position < catalog.defined or catalog.position < defined:
+        if not catalog.is_in_force() or position < catalog.defined or catalog.position < defined:
             raise DeclinedError
 
-    def _guest(self, request: RunPlan) -> _Guest | None:
+    def _plan_of(self, request: RunPlan) -> _RoutedPlan | None:
         number: bytes = request.plan
-        guest = self._plans.get(number)
-        if guest is not None and guest.suits(self._catalog.snapshot_of(guest.database_id)):
-            return guest
+        plan = self._plans.get(number)
+        if plan is not None and plan.suits(self._catalog.snapshot_of(plan.database_id)):
+            return plan
         has_room = len(self._planning) < min(PLANNING_MAX, self._instance.plans.size_max)
         if request.text is not None and has_room and number not in self._planning:
             self._planning.add(number)
@@ -155,7 +154,7 @@ class Guests:
         executable = prepared.executable
         signature = None if executable is None else prepared.route().signature()
         if executable is not None and signature is not None and signature.number == number:
-            self._plans.put(number, _Guest(planner, prepared, executable, signature))
+            self._plans.put(number, _RoutedPlan(planner, prepared, executable, signature))
 
 
 def _parsed(text: str) -> Statement:

@@ -1,8 +1,8 @@
 """A query for few rows, answered in one step: its cursors run without a task, and mostly without a snapshot.
 
 A plan qualifies when it only reads tables, and none of its expressions may wait or give another value the second time.
-Whatever is not known without waiting, takes long, or turns out to be many rows is declined, and runs the ordinary way.
-A query of one key needs no cursors either, and can go on when its row has come from elsewhere.
+The query declines if it would have to wait, takes long, or finds many rows. It then runs the ordinary way.
+A read by key needs no cursors either, and it can go on when its row has come from another process.
 """
 
 from __future__ import annotations
@@ -24,33 +24,33 @@ from shardforge.txn.newest import Newest
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
 ROWS_MAX: Final = 128
-"""The result is sent in the same step, so it has no more rows than this."""
+"""The most rows that a result may have, because it is sent in the same step."""
 READ_MAX: Final = 1000
-"""It reads no more rows of tables than this."""
-LEFT_OUT: Final = 50
-"""After a statement has found more rows, it is not tried so for that many times."""
+"""The most rows that the query may read from tables."""
+BACKOFF_EXECUTIONS: Final = 50
+"""A query that finds too many rows skips this path for its next 50 executions."""
 _READ_NO_TABLE: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.NearestScan, nodes.NearestVectors)
 
 
-class AtOnce:
-    """Such a query, compiled."""
+class ShortQuery:
+    """The fast path of a query that is expected to find few rows."""
 
     def __init__(self, root: Operator, reads_one_key: bool) -> None:
         self._root = root
         self.reads_one_key = reads_one_key
         scan = root.first_scan()
         self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
-        self._left_out = 0
+        self._executions_to_skip = 0
 
     def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row] | MissingRow | None:
-        """The rows, in a transaction or outside any; None when it takes the ordinary way."""
-        if self._left_out:
-            self._left_out -= 1
+        """Run the query, in a transaction or outside any. None means that it declines."""
+        if self._executions_to_skip:
+            self._executions_to_skip -= 1
             return None
         if transaction is not None and transaction.snapshot:
-            return self._tried(Run(context, params, transaction))
+            return self._step_cursors(Run(context, params, transaction))
         if self._by_key is not None:
             try:
                 return run_or_decline(_by_key, self, self._by_key, transaction, context, params)
@@ -61,11 +61,11 @@ class AtOnce:
             newest = context.newest = Newest(context.coordinator)
         newest.enter(transaction)
         try:
-            return self._tried(Run(context, params, newest))
+            return self._step_cursors(Run(context, params, newest))
         finally:
             newest.enter(None)
 
-    def _tried(self, run: Run) -> list[Row] | None:
+    def _step_cursors(self, run: Run) -> list[Row] | None:
         run.seen_max, run.has_seen = READ_MAX, _decline
         try:
             rows: list[Row] = run_or_decline(
@@ -73,22 +73,26 @@ class AtOnce:
             )  # without a snapshot, nobody may commit meanwhile
         except DeclinedError:
             if run.seen > ROWS_MAX:
-                self._left_out = LEFT_OUT
+                self._executions_to_skip = BACKOFF_EXECUTIONS
             return None
         if len(rows) <= ROWS_MAX:
             return rows
-        self._left_out = LEFT_OUT
+        self._executions_to_skip = BACKOFF_EXECUTIONS
         return None
 
     def rows_of(self, context: ExecContext, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row]:
-        """The result of a query that `reads_one_key`, for the value of that key."""
+        """The result of a query that `reads_one_key`, given the stored row under that key."""
         assert self._by_key is not None, "it reads one key"
         context.usage.of(self._by_key.access.used).count_lookup(value)
         return [] if value is None else self._root.rows_of_pair(key, value, ctx)
 
 
 def _by_key(
-    query: AtOnce, scan: TableScanOperator, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
+    query: ShortQuery,
+    scan: TableScanOperator,
+    transaction: Transaction | None,
+    context: ExecContext,
+    params: Sequence[Any],
 ) -> list[Row] | MissingRow | None:
     ctx = Parameters(context, params)
     key = scan.row_key(ctx)
@@ -123,14 +127,14 @@ def _stepped(root: Operator, run: Run) -> list[Row]:
     return rows
 
 
-def at_once(plan: nodes.Node, root: Operator) -> AtOnce | None:
-    """The plan of a query without locks or changes as such a query, if it is one. `root`: its operator."""
+def short_query_of(plan: nodes.Node, root: Operator) -> ShortQuery | None:
+    """The fast path of a query without locks or changes, if it qualifies. `root` is the plan's operator."""
     below = nodes.all_below(plan)
     scans = [node for node in below if isinstance(node, nodes.TableScan)]
     scans += [node.scan for node in below if isinstance(node, nodes.IndexJoin)]
     if not scans or any(isinstance(node, _READ_NO_TABLE) for node in below):
         return None
-    # How many rows a scan finds is not asked: a wrong guess costs less than it saves (`LEFT_OUT`).
+    # The estimate of rows is not asked, because a wrong guess costs little (`BACKOFF_EXECUTIONS`).
     limited = any(isinstance(node, nodes.Limit) for node in below)
     if any(scan.access.searches for scan in scans) or (not limited and all(scan.access.whole for scan in scans)):
         return None
@@ -138,5 +142,4 @@ def at_once(plan: nodes.Node, root: Operator) -> AtOnce | None:
         return None
     access = scans[0].access
     alone = all(isinstance(node, nodes.Project) or node is scans[0] for node in below)
-    one_key = access.point and access.index.primary and not any(match.many for match in access.equal)
-    return AtOnce(root, alone and one_key)
+    return ShortQuery(root, alone and access.single and access.index.primary)

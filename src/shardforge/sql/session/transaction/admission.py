@@ -1,4 +1,8 @@
-"""A statement's plan and its snapshot, made to fit each other (rule R9).
+"""The admission of a statement: the one check that its plan fits the rows that it will read (rules R8 and R9).
+
+A statement is admitted when the user may run it, its tables are locked, and its plan was made of the definitions that
+go with its snapshot. The ordinary way waits for that (`admit`). A fast path declines if it would have to wait
+(`try_admit`). It has no snapshot, so it must ask again whenever it has waited for a leader (`is_still_admitted`).
 
 The plan comes first, because it names the tables to lock, and the snapshot has to be newer than those locks. Allocating
 the snapshot brings this process's catalog up to it (`Transaction.definitions`). If that changes anything, the statement
@@ -12,7 +16,7 @@ from typing import Any, Final
 
 from shardforge.errors import serialization_failure
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.execute import Executable
+from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.reading import as_of
@@ -22,15 +26,61 @@ from shardforge.sql.session.transaction.table_locks import locked
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 ALLOCATIONS_MAX: Final = 4
-"""If DDL overtakes so many snapshots of one statement, it runs at the last of them with the newer catalog."""
+"""If DDL overtakes four snapshots of one statement, it runs at the last of them with the newer catalog."""
+
+
+def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) -> bool:
+    """Admit a statement to a fast path, if that needs no waiting. Raises: 42501.
+
+    A query outside a transaction need not lock its tables, as long as no table of this process is locked exclusively.
+    """
+    catalog, transaction = session.instance.catalog, session.open_transaction
+    if catalog.has_pending_ddl() or (session.stale is not None and not session.stale.try_ready()):
+        return False
+    if transaction is not None and 0 < transaction.snapshot < catalog.changed:
+        return False  # its tables may have to be seen as they were then (`older_snapshot`)
+    if locks_tables:
+        for table, mode, _ in prepared.locks:
+            if not catalog.locks.try_acquire(session.lock_owner, table, mode):
+                return False
+    if not session.is_fresh(prepared):
+        return False
+    session.check_privileges(prepared)
+    return True
+
+
+def is_still_admitted(session: SessionState) -> bool:
+    """Whether a fast path may use what it has read without a snapshot. The row may have been committed with DDL."""
+    catalog = session.instance.catalog
+    if catalog.locks.exclusive and not session.lock_owner.held:  # DDL need not wait for a query without table locks
+        return False
+    return catalog.is_in_force() and session.has_same_catalog()
+
+
+async def admit(
+    session: SessionState, prepared: Prepared, context: ExecContext, params: Sequence[Any] | None = None
+) -> Prepared:
+    """Admit a statement to the ordinary way, and give its context the transaction. It may have been planned again."""
+    session.check_privileges(prepared)
+    stale = session.stale
+    if stale is not None:
+        stale.check(prepared)
+    transaction = context.transaction = session.transaction()
+    if stale is None:
+        transaction.begin_statement()
+    if prepared.locks or prepared.reads or prepared.needs or not session.is_current(prepared):
+        prepared = await made_ready(session, prepared, transaction, params)
+    if stale is not None and prepared.executable is not None:
+        prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
+    return prepared
 
 
 async def made_ready(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None = None
 ) -> Prepared:
-    """The statement as the transaction can run it now: its tables locked, and seen as its snapshot sees them.
+    """Lock the statement's tables, take its snapshot, and return it with a plan that sees them as that snapshot does.
 
-    With its `params`, an UPDATE of one row in a cluster may do without a snapshot.
+    If its `params` are given, an UPDATE of one row in a cluster may lock that row in place of taking a snapshot.
     """
     catalog = session.instance.catalog
     prepared = await locked(session, prepared)
@@ -58,7 +108,7 @@ async def made_ready(
 async def _lock_only_row(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any]
 ) -> bool:
-    """Whether the plan suits its only row, which is locked now. The lock has brought the catalog up to that row."""
+    """Lock the only row of an UPDATE, and say whether the plan suits it. The lock brings the catalog up to the row."""
     if prepared.executable is None or session.coordinator.is_alone or session.read_only or not transaction.sees_newest:
         return False
     key = prepared.executable.only_key(session.context(), params)
@@ -76,7 +126,7 @@ def _needs_snapshot(prepared: Prepared, transaction: Transaction) -> bool:
 
 
 class Replanner:
-    """The plan of a statement that is under way; see `execute.context.Planning`."""
+    """It admits a statement again that has to begin again with a new snapshot."""
 
     def __init__(self, session: SessionState, prepared: Prepared, executable: Executable) -> None:
         self.executable = executable
@@ -86,7 +136,7 @@ class Replanner:
         self._defined = session.instance.catalog.defined
 
     async def renew(self, transaction: Transaction) -> bool:
-        """See `Planning`."""
+        """Take the new snapshot, and return whether DDL has given the statement another plan."""
         if transaction.snapshot:
             return False
         session, before = self._session, self._prepared

@@ -1,0 +1,99 @@
+"""The rows of a COPY, which an INSERT's operator takes a batch at a time as they arrive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TypeAlias
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.execute.context import ExecContext, Row, Run, Running, portions
+from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
+from shardforge.sql.execute.dml.insert import Insert
+from shardforge.sql.execute.dml.instead import InsertThroughTriggers
+from shardforge.sql.execute.executable import Executable
+from shardforge.txn.bulk.loaded import Source
+
+Blame: TypeAlias = Callable[[int, DatabaseError], None]
+"""It is told the offset of the row that an error is about."""
+
+
+class CopiedRows:
+    """The INSERT behind one COPY."""
+
+    def __init__(self, executable: Executable, context: ExecContext) -> None:
+        assert isinstance(executable.root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
+        self._insert = executable.root
+        self._plan = executable.plan.root
+        self._context = context
+        self._is_begun = False
+        self._whole: Run | None = None
+        """The one run of all rows, where a batch cannot be finished by itself. Otherwise each batch has its own."""
+        self._done = 0
+        """How many rows of the present batch are through."""
+
+    async def begin(self) -> None:
+        """Fire the statement's BEFORE triggers, unless that has been done."""
+        if not self._is_begun:
+            self._is_begun = True
+            if not isinstance(self._insert, Insert) or self._insert.ends_as_whole:
+                whole = Run(self._context, ())
+                with Running(self._context, self._plan):
+                    await self._insert.begin(whole)
+                self._whole = whole
+
+    async def finish(self) -> None:
+        """Do the work that has waited for the last row."""
+        if self._whole is not None:
+            with Running(self._context, self._plan):
+                await self._insert.end(self._whole)
+                await self._whole.finish()
+
+    async def insert(self, rows: Sequence[Row], blame: Blame) -> int:
+        """Insert rows that have the values of the target columns, and return how many were stored."""
+        run, count = self._whole or Run(self._context, ()), 0
+        with self._blaming(run, blame):
+            for portion in portions(rows):
+                with Running(self._context, self._plan):
+                    count += await self._insert.insert(portion, run)
+                self._done += len(portion)
+                await run.changed()
+        await self._end_batch(run)
+        return count
+
+    async def insert_encoded(self, encoded: Sequence[Portion], blame: Blame, source: Source | None) -> int:
+        """Insert rows that a worker has encoded. If `source` is given, it keeps them until the commit."""
+        assert isinstance(self._insert, Insert), "a worker encodes only rows of tables"
+        run, insertion = self._whole or Run(self._context, ()), EncodedInsert(self._insert.target, source)
+        with self._blaming(run, blame):
+            for portion in encoded:
+                await insertion.insert(portion, run)
+                self._done += len(portion.keys)
+                await run.changed()
+        await self._end_batch(run)
+        return self._done
+
+    async def check(self, rows: Sequence[Row], blame: Blame) -> None:
+        """Raise the error of the first row that breaks a rule by itself. Nothing is written."""
+        if isinstance(self._insert, Insert):  # a view's triggers have no rule that is known beforehand
+            run = Run(self._context, ())
+            with self._blaming(run, blame):
+                for portion in portions(rows):
+                    await self._insert.check(portion, run)
+                    self._done += len(portion)
+                    yield_point()
+
+    @contextmanager
+    def _blaming(self, run: Run, blame: Blame) -> Iterator[None]:
+        self._done = 0
+        try:
+            yield
+        except DatabaseError as error:
+            if run.failed is not None:
+                blame(self._done + run.failed, error)
+            raise
+
+    async def _end_batch(self, run: Run) -> None:
+        if run.after and self._whole is None:
+            await run.finish()

@@ -1,0 +1,117 @@
+"""The places in which a change of one row locks and writes. One interface lets `onerow.py` have one way for all."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TypeAlias
+
+from shardforge.scheduler.yielding import DeclinedError
+from shardforge.shard.leader.local import Draft
+from shardforge.storage.newest_cache import Entry
+from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
+
+INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+
+Writes: TypeAlias = list[tuple[bytes, bytes | None]]
+
+
+class RowStore(ABC):
+    """Where one execution of a change takes its locks and leaves its writes.
+
+    No step waits. One that would have to wait returns None, or raises DeclinedError.
+    """
+
+    def __init__(self, transaction: Transaction | None) -> None:
+        self.transaction = transaction
+        """The session's transaction. A lone change has none."""
+        self.is_found = False
+        """Whether the row that the statement asks for exists, even if it then fails the condition."""
+
+    @abstractmethod
+    def read(self, key: bytes) -> Entry | None:
+        """The newest version of a row, which is not locked by this."""
+
+    @abstractmethod
+    def lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
+        """Lock a key, and return its newest version."""
+
+    @abstractmethod
+    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
+        """Write or delete a row together with its index entries. A row under a new row number has no lock."""
+
+    def lock_old_key(self, key: bytes) -> bool:
+        """Lock a unique key that goes away, or a row to which others may refer by such a key."""
+        return self.lock(key, LockStrength.UPDATE, WaitPolicy.BLOCK) is not None
+
+    def lock_new_key(self, key: bytes) -> bool:
+        """Lock a key that must have no row yet. For a duplicate it declines, and the operator reports the error."""
+        newest = self.lock(key, LockStrength.UPDATE, WaitPolicy.BLOCK)
+        return newest is not None and newest[1] is None
+
+
+class InTransaction(RowStore):
+    """The session's open transaction."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        super().__init__(transaction)
+        self._open = transaction
+
+    def read(self, key: bytes) -> Entry | None:
+        return self._open.try_newest(key)
+
+    def lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
+        locked = self._open.try_lock(key, strength, policy)
+        return None if locked is None else (0, locked.value)
+
+    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
+        if entries:
+            self._open.put_all([(key, None), *entries] if value is None else [*entries, (key, value)])
+        elif value is None:
+            self._open.delete(key)
+        else:
+            self._open.put(key, value, blind=not is_locked)
+
+
+class AtLeader(RowStore):
+    """The draft of a lone change, which the leader of its row commits."""
+
+    def __init__(self, draft: Draft) -> None:
+        super().__init__(None)
+        self._draft = draft
+
+    def read(self, key: bytes) -> Entry | None:
+        return 0, self._draft.read(key)
+
+    def lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
+        return 0, self._draft.lock(key, strength)
+
+    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
+        self._draft.writes = [*entries, (key, value)] if entries else [(key, value)]
+
+    def add_row(self, vacant: list[bytes], writes: Writes) -> None:
+        """Carry out what a `NewRow` has noted. Raises DeclinedError."""
+        for key in vacant:
+            if not self.lock_new_key(key):
+                raise DeclinedError
+        self._draft.writes = writes
+
+
+class NewRow(RowStore):
+    """The notes of a lone INSERT. It has to compute its row before it knows which leader will store it."""
+
+    def __init__(self) -> None:
+        super().__init__(None)
+        self.key = b""
+        self.vacant: list[bytes] = []
+        """The keys that must have no row yet."""
+        self.writes: Writes = []
+
+    def read(self, key: bytes) -> Entry | None:
+        return None
+
+    def lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
+        self.vacant.append(key)
+        return 0, None
+
+    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
+        self.key, self.writes = key, [*entries, (key, value)] if entries else [(key, value)]

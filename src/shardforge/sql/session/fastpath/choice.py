@@ -1,0 +1,122 @@
+"""The one place where the way of a planned statement is chosen.
+
+The plan says what is possible (`Executable.way`). The session's state and the place of the rows decide the rest:
+
+    the plan's way    if                                                  the way taken
+    read_by_key       the newest row is known in this process             read_by_key
+                      its leader has to be asked                          parked_read
+    short_query       another process leads all its rows                  routed_query
+                      else                                                short_query
+    one_row           the change is a whole transaction                   lone_change
+                      the row can be locked in this process               one_row
+                      its leader has to be asked for the lock             parked_change
+
+Each of these ways may decline, and the statement then runs the ordinary way (`Session.run`).
+None of them checks the catalog by itself: `transaction/admission.py` does that, before the statement and after a wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from shardforge.sql.execute import ExecContext, Executable
+from shardforge.sql.execute.fastpath.onerow import ChangeByKey, OneRow
+from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
+from shardforge.sql.execute.fastpath.row_stores import InTransaction
+from shardforge.sql.execute.fastpath.short_query import ShortQuery
+from shardforge.sql.session.fastpath.parked_rows import ParkedChange, ParkedRead
+from shardforge.sql.session.fastpath.routing.changes import RoutedChange
+from shardforge.sql.session.fastpath.routing.queries import route_query
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import Outcome, changed_one, selected
+from shardforge.sql.session.results.parked import Parked
+from shardforge.sql.session.transaction.admission import is_still_admitted, try_admit
+from shardforge.sql.session.transaction.control import TransactionControl
+
+
+def try_fast_path(
+    session: TransactionControl, prepared: Prepared, executable: Executable, params: Sequence[Any], is_last: bool
+) -> Outcome | Parked | None:
+    """Run a statement by a fast path, to its end or up to its one call. None means that it takes the ordinary way.
+
+    `is_last` says that nothing can fail between this statement and the implicit commit.
+    """
+    query, change = executable.short_query, executable.one_row
+    outcome: Outcome | Parked | None = None
+    if query is not None:
+        outcome = _try_query(session, prepared, query, params)
+    elif change is not None and not session.read_only:
+        if is_last and _is_whole_transaction(session, change) and try_admit(session, prepared, locks_tables=True):
+            lone = RoutedChange(session, prepared, change, params)
+            if lone.find_leader():
+                return lone
+        outcome = _try_change(session, prepared, change, params)
+    if isinstance(outcome, Outcome):
+        session.instance.telemetry.ways[executable.way].taken += 1
+    return outcome
+
+
+def _is_whole_transaction(session: TransactionControl, change: OneRow) -> bool:
+    """Whether a change would be all that its transaction does, at READ COMMITTED."""
+    if session.status != "I" or session.has_implicit_transaction or not change.is_self_contained:
+        return False
+    return session.settings.sees_newest and session.commits_plainly
+
+
+def _needs_no_transaction(session: TransactionControl) -> bool:
+    """Whether a query may read the newest rows without a transaction, and so without locking its tables."""
+    if session.open_transaction is not None or session.status != "I" or not session.settings.sees_newest:
+        return False
+    return not session.instance.catalog.locks.exclusive
+
+
+def _try_begin_in_transaction(session: TransactionControl, prepared: Prepared) -> ExecContext | None:
+    """Admit a statement into the session's transaction, and return its context."""
+    if session.stale is not None or session.settings.as_of:
+        return None
+    transaction = session.transaction()
+    if not try_admit(session, prepared, locks_tables=True):
+        return None
+    transaction.begin_statement()
+    context = session.statement_context()
+    context.transaction = transaction
+    return context
+
+
+def _try_query(
+    session: TransactionControl, prepared: Prepared, query: ShortQuery, params: Sequence[Any]
+) -> Outcome | Parked | None:
+    if _needs_no_transaction(session):
+        context = session.statement_context() if try_admit(session, prepared, locks_tables=False) else None
+    else:
+        context = _try_begin_in_transaction(session, prepared)
+    if context is None:
+        return None
+    params = prepared.arguments(params)
+    if not query.reads_one_key and not session.coordinator.is_alone:
+        routed = route_query(session, prepared, context, params)
+        if routed is not None:
+            return routed
+    rows = query.try_rows(session.open_transaction, context, params)
+    if isinstance(rows, MissingRow):
+        return ParkedRead(session, prepared, rows, query) if session.stale is None else None
+    return selected(prepared.columns, rows)
+
+
+def _try_change(
+    session: TransactionControl, prepared: Prepared, change: OneRow, params: Sequence[Any]
+) -> Outcome | Parked | None:
+    context, transaction = _try_begin_in_transaction(session, prepared), session.open_transaction
+    if context is None or transaction is None or transaction.writes.large:
+        return None
+    store = InTransaction(transaction)
+    rows = change.try_change(store, context, Parameters(context, prepared.arguments(params)))
+    if isinstance(rows, MissingRow):
+        assert isinstance(change, ChangeByKey), "an INSERT asks for no row"
+        may_park = transaction.sees_newest and transaction.row_locks.is_plain
+        return ParkedChange(session, prepared, rows, change, transaction) if may_park else None
+    if rows is None or not (rows or is_still_admitted(session)):  # no commit will confirm that there was no row
+        return None
+    change.count(context.usage, store.is_found, bool(rows))
+    return changed_one(prepared.kind, prepared.columns, rows)

@@ -1,0 +1,25 @@
+"""The ways in which a statement can run, by the names that EXPLAIN and the metrics give them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+ORDINARY: Final = "ordinary"
+READ_BY_KEY: Final = "read_by_key"
+SHORT_QUERY: Final = "short_query"
+ONE_ROW: Final = "one_row"
+# A plan has one of the ways above. A session may choose one of those below, depending on where the rows are led.
+PARKED_READ: Final = "parked_read"
+ROUTED_QUERY: Final = "routed_query"
+PARKED_CHANGE: Final = "parked_change"
+LONE_CHANGE: Final = "lone_change"
+
+ALL: Final = (ORDINARY, READ_BY_KEY, SHORT_QUERY, ONE_ROW, PARKED_READ, ROUTED_QUERY, PARKED_CHANGE, LONE_CHANGE)
+
+
+class WayCount:
+    """How many statements have taken one way, and how many it has declined."""
+
+    def __init__(self) -> None:
+        self.taken = 0
+        self.declined = 0
