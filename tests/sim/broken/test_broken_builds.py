@@ -154,10 +154,10 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
         {"workload": "subscriber", "faults": ("crash",), "by": "sent_moves differs"},
         mutated(
             Applier._commit,
-            "positions.Applied(max(self._ended[0], self._stored.position))",
+            "positions.Applied(max(self._last_end[0], self._stored.position))",
             "self._stored",
             "max(state.applied, applied.position)",
-            "self._ended[0]",
+            "self._last_end[0]",
         ),
     ),
     "records that stay": (

@@ -32,9 +32,10 @@ def _bad(message: str) -> QueryError:
 
 
 class BinaryReader:
-    """Cuts a binary COPY FROM stream into records of `width` fields; each call returns the records completed.
+    """Cuts a binary COPY FROM stream into records of `width` fields. Each call returns the records it completes.
 
-    What is wrong with the record after those is kept as `failure`: it counts once they are taken.
+    An error in the next record is not raised, but kept as `failure`. The caller raises it after it has taken the
+    records before.
     """
 
     def __init__(self, width: int, *, started: bool = False) -> None:
@@ -43,34 +44,34 @@ class BinaryReader:
         self._pieces: list[bytes] = []
         self._size = 0
         self._due = 0
-        """Look for records once so much has come: a large one is not read again at every piece."""
+        """Records are searched only once this number of bytes is held, so a large one is not read at every piece."""
         self.started = started
-        """The header has been read."""
+        """Whether the header has been read."""
         self._ended = False
         self.failure: QueryError | None = None
 
     def feed(self, data: bytes) -> list[list[BinaryField]]:
-        """The records that `data` completes."""
+        """Return the records that `data` completes."""
         self._pieces.append(data)
         self._size += len(data)
         return [] if self._size < self._due else self.read()
 
     def finish(self) -> list[list[BinaryField]]:
-        """Nothing more comes: a stream that stops at a record's boundary needs no trailer."""
+        """Return the last records. A stream that stops at the boundary of a record needs no trailer."""
         records = self.read()
         if self.failure is None:
             if not self.started:
-                self.failure = self._cut_header()
+                self.failure = self._truncated_header()
             elif len(self._rest) >= _COUNT.size:
                 self.failure = _bad("unexpected EOF in COPY data")
         return records
 
     def read(self) -> list[list[BinaryField]]:
-        """All records that are complete."""
+        """Return all records that are complete, however few bytes are held."""
         self._rest = sliced.joined(self._pieces)
         records: list[list[BinaryField]] = []
         try:
-            if self.started or self._start():
+            if self.started or self._read_header():
                 if self._ended and self._rest:
                     raise _bad("received copy data after EOF marker")
                 self._take_records(records)
@@ -79,7 +80,8 @@ class BinaryReader:
         self._pieces, self._size, self._due = [self._rest], len(self._rest), 2 * len(self._rest)
         return records
 
-    def _start(self) -> bool:
+    def _read_header(self) -> bool:
+        """Read the header, and return False if it is not complete yet."""
         held = self._rest
         if not SIGNATURE.startswith(held[: len(SIGNATURE)]):
             raise _bad("COPY file signature not recognized")
@@ -98,7 +100,8 @@ class BinaryReader:
         self.started = True
         return True
 
-    def _cut_header(self) -> QueryError:
+    def _truncated_header(self) -> QueryError:
+        """Return the error for a stream that ends inside its header."""
         length = len(self._rest) - len(SIGNATURE)
         if length < 0:
             return _bad("COPY file signature not recognized")
@@ -148,7 +151,7 @@ class BinaryReader:
 
 
 def checked(receive: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
-    """`receive`, with 22P03 for whatever bytes are no such value."""
+    """Wrap a type's `receive` function, so that it raises 22P03 for any bytes that are not a value of the type."""
 
     def read(data: bytes) -> Any:
         try:
@@ -162,7 +165,7 @@ def checked(receive: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
 
 
 def tuple_writer(senders: Sequence[Callable[[Any], bytes]]) -> Callable[[Sequence[Any]], list[bytes]]:
-    """Values of one row to its tuple, in parts."""
+    """Return a function that turns the values of one row into the parts of its tuple."""
     count = _COUNT.pack(len(senders))
     pack = _LENGTH.pack
 

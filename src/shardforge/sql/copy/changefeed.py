@@ -5,10 +5,11 @@
     before      the row as JSON, as it was
     after       the row as JSON, as it is
 
-`resolved` says that no change at or below its timestamp is still to come. Options: CURSOR, a timestamp as above to
-begin after (default now), INITIAL_SCAN, RESOLVED, how often in seconds, and UNTIL, a timestamp to end at.
+The event `resolved` says that no change at or below its timestamp is still to come, and the option RESOLVED says how
+many seconds lie between two of them. The feed begins after the timestamp CURSOR, or now, and ends at the timestamp
+UNTIL. With INITIAL_SCAN it first sends the rows that exist.
 
-The COPY holds ACCESS SHARE on its table, as any does: writers go on, changes of its definition wait.
+Like any COPY TO, it holds ACCESS SHARE on its table. Writers go on, and changes of the table's definition wait.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Options(NamedTuple):
 
 
 def take_options(node: Node) -> tuple[Node, Options | None]:
-    """The COPY without the options of a change feed, and these; None when it is none."""
+    """Split off the options of a change feed. Return the remaining COPY, and the options or None."""
     given: dict[str, Node | None] = {}
     others = []
     for item in node.get("options", []):
@@ -120,7 +121,7 @@ def _timestamp(given: dict[str, Node | None], name: str) -> Timestamp | None:
 
 
 async def open_feed(session: SessionState, node: Node, options: Options) -> Outcome:
-    """The stream, from a moment within this call on."""
+    """Open a change feed, and return its rows as an outcome. Without a cursor, it begins during this call."""
     relation = node.get("relation")
     if relation is None or node.get("is_from") or node.get("attlist"):
         raise unsupported("a change feed of anything but a whole table")
@@ -160,7 +161,7 @@ async def _rows(instance: Instance, settings: Settings, table: Table, options: O
     coordinator = instance.store.coordinator
     feed = await Feed.open(coordinator, space, instance.spill, options.cursor)
     try:
-        yield []  # the feed is open before its client hears so
+        yield []  # `open_feed` takes this batch, so the feed is open before the client is answered
         if options.initial_scan:
             async with aclosing(rows_at(coordinator, space, feed.position)) as chunks:
                 async for chunk in chunks:
@@ -191,7 +192,7 @@ def _event(before: bytes | None, after: bytes | None) -> str:
 
 
 class _Writer:
-    """Rows as JSON objects, the table's stored columns in order."""
+    """Turns a stored row into a JSON object, with the table's columns in their order."""
 
     def __init__(self, settings: Settings, table: Table) -> None:
         self._decode = row_codec(table).decode

@@ -22,11 +22,11 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
 
 BATCH_ROWS: Final = 8192
-"""Rows of the row engine that become one record batch."""
+"""This number of rows from the row engine become one record batch."""
 
 
 class ColumnsOut:
-    """COPY TO STDOUT. Where the columnar copy answers, its columns go out without having been rows."""
+    """COPY TO STDOUT as Arrow or Parquet. If the columnar copy answers, its columns are never turned into rows."""
 
     binary = True
 
@@ -50,11 +50,11 @@ class ColumnsOut:
         ]
         self._form = form
         self._count = 0
-        if context.large is not None and columnar is not None:  # asked when the first rows are
+        if context.large is not None and columnar is not None:  # the query has not asked the engine yet
             context.large = ArrowAnswers(columnar, self._schema, self._writers)
 
     async def pieces(self) -> AsyncGenerator[bytes, None]:
-        """The file."""
+        """Yield the file, piece by piece."""
         file = WRITERS[self._form](self._schema)
         async for batch in self._batches():
             self._count += batch.num_rows
@@ -66,7 +66,7 @@ class ColumnsOut:
     async def _batches(self) -> AsyncIterator[pa.RecordBatch]:
         if self._outcome.batches is None:
             if self._outcome.rows:
-                yield self._made(self._outcome.rows)
+                yield self._record_batch(self._outcome.rows)
             return
         held: list[Row] = []
         async for found in self._outcome.batches:
@@ -75,31 +75,31 @@ class ColumnsOut:
                 continue
             held += found
             if len(held) >= BATCH_ROWS:
-                yield self._made(held)
+                yield self._record_batch(held)
                 held = []
         if held:
-            yield self._made(held)
+            yield self._record_batch(held)
 
-    def _made(self, rows: Sequence[Row]) -> pa.RecordBatch:
+    def _record_batch(self, rows: Sequence[Row]) -> pa.RecordBatch:
         if not self._writers:
             return pa.RecordBatch.from_struct_array(pa.array([{}] * len(rows), pa.struct([])))
         arrays = [write(values) for write, values in zip(self._writers, zip(*rows, strict=True), strict=True)]
         return pa.RecordBatch.from_arrays(arrays, schema=self._schema)
 
     def tag(self) -> str:
-        """COPY and the number of rows."""
+        """Return the command tag, with the number of rows."""
         return f"COPY {self._count}"
 
 
 class ColumnsIn:
-    """COPY FROM STDIN. The file is complete on disk before its first row is stored; it goes on as CSV from there."""
+    """COPY FROM STDIN as Arrow or Parquet. It collects the whole file on disk, and then loads its rows as CSV."""
 
     binary = True
 
     def __init__(
         self, stream: CopyInStream, context: ExecContext, table: Table, columns: Sequence[Column], form: str
     ) -> None:
-        """`stream` takes the CSV."""
+        """`stream` is the COPY that takes the rows as CSV."""
         self.columns = len(columns)
         self._stream = stream
         self._table = table.name
@@ -109,7 +109,7 @@ class ColumnsIn:
 
     @property
     def rows(self) -> int:
-        """How many have come so far."""
+        """How many rows have arrived so far."""
         return self._stream.rows
 
     async def feed(self, data: bytes) -> None:
@@ -117,21 +117,21 @@ class ColumnsIn:
         self._file.write(data)
 
     async def finish(self) -> str:
-        """Store the rows."""
+        """Read the complete file, store its rows, and return the command tag."""
         with self._file, self._file.opened() as opened:
             file = on_thread(FileReader, self._form, opened)
-            places = self._matched(file.schema)
+            places = self._match_columns(file.schema)
             batches = file.batches()
             while (batch := on_thread(next, batches, None)) is not None:
                 await self._stream.feed(on_thread(as_csv, batch, places))
         return await self._stream.finish()
 
     async def close(self) -> None:
-        """The COPY is over, or given up."""
+        """Close the COPY that takes the rows."""
         await self._stream.close()
 
-    def _matched(self, schema: pa.Schema) -> list[tuple[int, TextsOf]]:
-        """Where each column is in the file, by its name, and what makes texts of it."""
+    def _match_columns(self, schema: pa.Schema) -> list[tuple[int, TextsOf]]:
+        """Find each column in the file by its name. Return its place, and the function that turns it into texts."""
         names, wanted = schema.names, [column.name for column in self._columns]
         for name in names:
             if name not in wanted:

@@ -19,7 +19,7 @@ from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import output_function
 
 NEXTVAL: Final = 1574
-"""Its number in pg_proc."""
+"""The oid of nextval in pg_proc."""
 _INTEGERS: Final = (oids.INT2, oids.INT4, oids.INT8)
 
 
@@ -27,13 +27,13 @@ class Defaults(NamedTuple):
     """The defaults of a COPY, by column id."""
 
     constants: dict[int, str]
-    """One value for all rows, as text."""
+    """The defaults that are the same for all rows, as texts."""
     sequences: dict[int, Sequence]
-    """Each row gets the next value."""
+    """The sequences of which each row gets the next value."""
 
 
 def defaults_of(catalog: CatalogSnapshot, context: ExecContext, executable: Executable) -> Defaults | None:
-    """The defaults of an INSERT; None where one is another for each row, and no sequence's next value."""
+    """Return the defaults of an INSERT, or None if one differs from row to row and is not a plain nextval."""
     root = executable.plan.root
     assert isinstance(root, nodes.Insert), "a COPY inserts"
     types = {column.id: column.type_oid for column in root.statement.table.columns}
@@ -52,7 +52,7 @@ def defaults_of(catalog: CatalogSnapshot, context: ExecContext, executable: Exec
 
 
 def _sequence_of(expression: tree.Expression) -> int:
-    """The sequence whose next value an expression is, as an integer of any size; 0: it is something else."""
+    """Return the oid of the sequence if the expression is its nextval, as an integer of any size, or else 0."""
     while isinstance(expression, tree.Call) and expression.type in _INTEGERS:
         (first, *others) = expression.args or (None,)
         if expression.proc == NEXTVAL:
@@ -64,7 +64,7 @@ def _sequence_of(expression: tree.Expression) -> int:
 
 
 class Numbers:
-    """The values of sequences that a COPY uses, allocated before its rows are read: a line at most has one."""
+    """The values of sequences that a COPY uses. They are allocated before the rows are read, one for each line."""
 
     def __init__(self, sequences: dict[int, Sequence], store: SequenceStore, state: SequenceState) -> None:
         self._store = store
@@ -73,7 +73,7 @@ class Numbers:
         self._allocated: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
 
     async def allocate(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
-        """Take `count` more values of each sequence: (first, step, how many). Raises: 2200H."""
+        """Take `count` more values of each sequence, as ranges (first, step, how many) by column. Raises: 2200H."""
         found: dict[int, list[tuple[int, int, int]]] = {}
         for column, sequence in self._sequences.items():
             found[column] = []

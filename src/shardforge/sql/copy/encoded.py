@@ -1,10 +1,10 @@
-"""COPY FROM STDIN into a table that has rows, or rules that look beyond a row: a worker reads and encodes the lines.
+"""COPY FROM STDIN into a table that has rows, or checks that look beyond one row. A worker encodes the lines.
 
-The transaction writes what the worker has made, and looks after all that it would for an INSERT: locks, unique keys,
-foreign keys, conditions and triggers. The worker reads the next lines meanwhile.
+The transaction writes the rows that the worker has encoded, and does all that it would do for an INSERT: locks, unique
+keys, foreign keys, conditions and triggers. Meanwhile the worker reads the next lines.
 
-Where nothing reads the rows before they are committed, the transaction only locks their keys after the first block. The
-worker keeps the rows, and makes files of them when the transaction commits (`txn.bulk.loaded`).
+If nothing reads the rows before they are committed, then after the first block the transaction only locks their keys.
+The worker keeps the rows, and makes files of them when the transaction commits (`txn.bulk.loaded`).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardforge.txn.bulk.loaded import Source
 
 
 class EncodedRows:
-    """Rows on their way through a worker into a transaction."""
+    """Passes the input of a COPY to a worker, and the worker's encoded rows to the transaction."""
 
     def __init__(
         self,
@@ -39,12 +39,15 @@ class EncodedRows:
         *,
         unread: bool,
     ) -> None:
-        """`rows` takes them; so many `lines` came before. `unread`: nothing reads them before they are committed."""
+        """`rows` inserts the rows, and has already read `lines` lines.
+
+        `unread` says that nothing reads the rows before they are committed.
+        """
         self._work = work
         self._into = rows
         self._numbers = numbers
-        self._made = 0
-        """Rows that have the next values of sequences from `numbers`."""
+        self._numbered_rows = 0
+        """How many rows have used values of sequences from `numbers`."""
         self._lines = lines
         """How many lines the worker has not read, and so has not counted."""
         self._row_numbers = row_numbers
@@ -70,7 +73,7 @@ class EncodedRows:
         *,
         unread: bool,
     ) -> EncodedRows:
-        """Have a worker ready."""
+        """Take a worker, and prepare it for this COPY."""
         work = await workers.take()
         try:
             await work.begin(EncodeRequest(sent, str(work.folder), work.plain))
@@ -81,13 +84,13 @@ class EncodedRows:
 
     @property
     def rows(self) -> int:
-        """How many are stored."""
+        """How many rows are stored."""
         return self._into.rows
 
     async def take(self, data: bytes, wanted: int, *, final: bool) -> bytes | None:
-        """Read the next bytes, which complete `wanted` rows at most, and begin to store them.
+        """Have the worker read the next bytes, which complete at most `wanted` rows, and begin to store these.
 
-        What is returned is for `rows`, with all that follows.
+        If the worker gives up, return the bytes that it has left. The caller feeds them, and all later ones, to `rows`.
         """
         if self._ended:
             return None
@@ -97,7 +100,7 @@ class EncodedRows:
         keep = self.kept or (self._unread and self._begun and not final)  # a small rest is written as it is
         keep = keep and self._into.may_load
         encoded: Encoded = await self._work.call("encode", data, final, numbers, keep, kind=Encoded)
-        await self._written()
+        await self._await_previous_block()
         self._begun = True
         self.kept = self.kept or (encoded.kept and bool(encoded.portions))
         if encoded.reading is Reading.OVER:
@@ -111,7 +114,10 @@ class EncodedRows:
         return None
 
     async def _read_by_rows(self, encoded: Encoded) -> None:
-        """Rows get their numbers in the order of the lines: none that was allocated for a later line is used before."""
+        """Insert, row by row, a block that the worker is not sure of.
+
+        The values that were allocated in advance are given up first, so that rows get theirs in the order of the lines.
+        """
         self._forget_numbers()
         await self._work.call("forget_numbers")
         self._row_numbers.forget_rowids(self._storage)
@@ -121,31 +127,31 @@ class EncodedRows:
         self._lines = self._into.lines - encoded.line
 
     def _forget_numbers(self) -> None:
-        self._numbers.used(self._made)
-        self._made = 0
+        self._numbers.used(self._numbered_rows)
+        self._numbered_rows = 0
 
     async def _write(self, encoded: Encoded) -> None:
         before = self._into.rows
         self._into.go_on(self._lines + encoded.line, before)
         await preemptible(self._into.insert(encoded, self._source))
-        self._made += self._into.rows - before
+        self._numbered_rows += self._into.rows - before
 
     async def _write_files(self, timestamp: Timestamp, boundaries: Sequence[bytes]) -> list[MadeFile]:
         found: list[MadeFile] = await self._work.call("write", timestamp, list(boundaries), kind=list[MadeFile])
         return found
 
-    async def _written(self) -> None:
-        """Return when the block before is stored. Raises what is wrong with it."""
+    async def _await_previous_block(self) -> None:
+        """Wait until the previous block is stored, and raise its error if it has one."""
         writing, self._writing = self._writing, None
         if writing is not None:
             await writing
 
     async def finish(self) -> None:
-        """Everything was taken: return when it is stored."""
-        await self._written()
+        """Wait until the last block is stored, and give back the unused values of sequences."""
+        await self._await_previous_block()
         self._forget_numbers()
 
     async def close(self) -> None:
-        """Let the worker go."""
+        """Stop writing, and release the worker."""
         await cancel_all([self._writing])
         await self._work.close()

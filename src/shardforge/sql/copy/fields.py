@@ -1,4 +1,4 @@
-"""Lines of a COPY FROM in text or CSV, taken apart into fields. PURE.
+"""Splits the lines of a COPY FROM in text or CSV into fields. PURE.
 
 Source: PostgreSQL 15, CopyReadAttributesText and CopyReadAttributesCSV in src/backend/commands/copyfromparse.c.
 """
@@ -20,7 +20,7 @@ FieldReader = Callable[[str], list[Field]]
 
 
 def field_reader(form: CopyFormat) -> FieldReader:
-    """A line to its fields. The function raises 22P04 and 22021."""
+    """Return the function that splits a line into its fields. That function raises 22P04 and 22021."""
     return _csv_reader(form) if form.csv else _text_reader(form)
 
 
@@ -60,7 +60,7 @@ def _text_reader(form: CopyFormat) -> FieldReader:
 
 
 def _unescaped(line: str, start: int, end: int) -> str:
-    """The value of the field between two places."""
+    """Return the value of the field between two places of the line."""
     if end - start <= sliced.PIECE:
         raw = line[start:end]
         return unescaped(raw) if "\\" in raw else raw
@@ -89,7 +89,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
         return body.replace(quote + quote, quote) if escape == quote else escaped.sub(r"\1", body)
 
     def careful(line: str) -> list[tuple[str, bool]]:
-        """Quotes may stand anywhere in a field."""
+        """Split a line in which quotes may stand anywhere in a field. Return (text, was quoted) for each field."""
         fields: list[tuple[str, bool]] = []
         at = 0
         while True:
@@ -108,7 +108,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             at += 1
 
     def careful_long(line: str) -> list[tuple[str, bool]]:
-        """The same fields, with a yield after each portion."""
+        """Do as `careful` does, and yield to other statements after each portion."""
         fields: list[tuple[str, bool]] = []
         at = 0
         while True:
@@ -133,7 +133,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
 
     def read(line: str) -> list[Field]:
         if len(line) > sliced.PIECE:
-            return settled(careful_long(line))
+            return with_nulls(careful_long(line))
         if quote not in line:
             plain: list[Field] = list(line.split(delimiter))
             if null in plain:
@@ -144,9 +144,10 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             found = [(body_of(f[1:-1]), True) if f[:1] == quote else (f, False) for f in raw]
         else:
             found = careful(line)
-        return settled(found)
+        return with_nulls(found)
 
-    def settled(found: list[tuple[str, bool]]) -> list[Field]:
+    def with_nulls(found: list[tuple[str, bool]]) -> list[Field]:
+        """Turn the fields that stand for NULL into None, as FORCE_NULL and FORCE_NOT_NULL demand."""
         return [
             None if text == null and (i in form.force_null if quoted else i not in force_not_null) else text
             for i, (text, quoted) in enumerate(found)
@@ -154,7 +155,7 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
 
     def read_with_defaults(line: str) -> list[Field]:
         found = careful_long(line)
-        pairs = zip(found, settled(found), strict=True)
+        pairs = zip(found, with_nulls(found), strict=True)
         return [DEFAULT_FIELD if raw == (form.default, False) else field for raw, field in pairs]
 
     return read if form.default is None else read_with_defaults

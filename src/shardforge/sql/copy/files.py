@@ -26,7 +26,7 @@ _STATES: Final = {FileNotFoundError: "58P01", PermissionError: "42501", IsADirec
 
 
 def check(catalog: CatalogSnapshot, user: Role, *, program: bool, reads: bool) -> None:
-    """Refuse what the user may not do, and programs. Raises: 42501, 0A000."""
+    """Raise 42501 unless the user may use the server's files or programs. A program then raises 0A000."""
     if program:
         role, name, what = _EXECUTERS, "pg_execute_server_program", "to or from an external program"
     elif reads:
@@ -42,14 +42,14 @@ def check(catalog: CatalogSnapshot, user: Role, *, program: bool, reads: bool) -
 
 
 def opened_to_read(path: str) -> IO[bytes]:
-    """The file of a COPY FROM. Raises: 58P01, 42501, 42809."""
+    """Open the file of a COPY FROM. Raises: 58P01, 42501, 42809."""
     if Path(path).is_dir():
         raise QueryError(f'"{path}" is a directory', "42809")
     return _opened(path, "reading", "COPY FROM", "read", lambda: Path(path).open("rb"))
 
 
 def opened_to_write(path: str) -> IO[bytes]:
-    """The file of a COPY TO, which is replaced. Raises: 42602, 58P01, 42501, 42809."""
+    """Open the file of a COPY TO, and empty it. Raises: 42602, 58P01, 42501, 42809."""
     if not Path(path).is_absolute():
         raise QueryError("relative path not allowed for COPY to file", "42602")
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
@@ -69,10 +69,10 @@ def _opened(path: str, purpose: str, command: str, verb: str, opening: Callable[
 
 
 async def load(copy: CopyIn, file: IO[bytes]) -> Outcome:
-    """Take the rows of a file."""
+    """Feed a file to a COPY FROM, and close both."""
     try:
         with file:
-            while piece := _told("could not read from COPY file", file.read, PIECE):
+            while piece := _file_call("could not read from COPY file", file.read, PIECE):
                 await copy.feed(piece)
         return Outcome(await copy.finish())
     finally:
@@ -80,11 +80,11 @@ async def load(copy: CopyIn, file: IO[bytes]) -> Outcome:
 
 
 async def unload(copy: CopyOut, file: IO[bytes]) -> Outcome:
-    """Write the rows into a file."""
+    """Write the stream of a COPY TO into a file, and close the file."""
     with file:
         async for piece in copy.pieces():
-            _told("could not write to COPY file", _write, file, piece)
-        _told("could not write to COPY file", file.flush)
+            _file_call("could not write to COPY file", _write, file, piece)
+        _file_call("could not write to COPY file", file.flush)
     return Outcome(copy.tag())
 
 
@@ -95,7 +95,8 @@ def _write(file: IO[bytes], piece: bytes | list[bytes]) -> None:
         file.write(piece)
 
 
-def _told(failure: str, function: Callable[..., T], *args: Any) -> T:
+def _file_call(failure: str, function: Callable[..., T], *args: Any) -> T:
+    """Call a function of a file on a thread, and turn its OSError into an error that begins with `failure`."""
     try:
         return on_thread(function, *args)
     except OSError as error:

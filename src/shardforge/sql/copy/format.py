@@ -1,4 +1,4 @@
-"""The format of one COPY, and rows as lines of the text and CSV formats. PURE.
+"""The options of one COPY, and the writing of rows as lines of text or CSV. PURE.
 
 Source: PostgreSQL 15, COPY, "File Formats".
 """
@@ -17,7 +17,7 @@ _TO_TEXT = str.maketrans({"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "
 
 Field = str | None
 DEFAULT_FIELD: Final = "\0"
-"""What is read for the DEFAULT marker. No text has this character."""
+"""The field that a reader returns for the DEFAULT marker. No text can have this character."""
 
 
 class OnError(NamedTuple):
@@ -32,9 +32,9 @@ class CopyFormat:
     """The options of one COPY."""
 
     binary: bool = False
-    """`copy.binary` reads and writes it, and nothing below counts."""
+    """Whether the format is binary. `copy.binary` then reads and writes it, and the options of text do not count."""
     columns: str = ""
-    """"arrow" or "parquet": `copy.columns` reads and writes it, and nothing below counts."""
+    """Either "arrow" or "parquet", or empty. `copy.columns` handles these, without the options of text."""
     csv: bool = False
     delimiter: str = "\t"
     null: str = "\\N"
@@ -43,7 +43,7 @@ class CopyFormat:
     quote: str = '"'
     escape: str = '"'
     force_quote: frozenset[int] | None = frozenset()
-    """Columns always quoted; None: all."""
+    """The columns that are always quoted. None stands for all."""
     force_not_null: frozenset[int] = frozenset()
     force_null: frozenset[int] = frozenset()
     encoding: str = UTF8
@@ -57,17 +57,17 @@ class CopyFormat:
 
 
 OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")
-"""The format as which files of Arrow and Parquet are read."""
+"""The format into which the rows of Arrow and Parquet files are turned, in order to be loaded."""
 
 LineWriter = Callable[[Sequence[Field]], str]
 
 
 class LargeFieldError(Exception):
-    """A field is too long for a line that is made at once: `large_line` makes it."""
+    """A field is too long to be written in one step. The caller then uses `large_line`."""
 
 
 def line_writer(form: CopyFormat) -> LineWriter:
-    """Fields of one row to its line, newline included. The function raises LargeFieldError."""
+    """Return the function that joins a row's fields into a line, with its newline. It raises LargeFieldError."""
     if form.csv:
         return lambda fields: (
             form.delimiter.join([_csv_out(f, i, form, alone=len(fields) == 1) for i, f in enumerate(fields)]) + "\n"
@@ -83,7 +83,7 @@ def line_writer(form: CopyFormat) -> LineWriter:
 
 
 def plain_lines(columns: Sequence[Sequence[Field]], form: CopyFormat) -> str | None:
-    """The lines of rows that are given by columns, as text without a look at each field. None: some field needs one."""
+    """Join the columns of many rows into lines of text, or return None if a field is long or needs escapes."""
     if form.csv or not columns:
         return None
     special, written = [chr(code) for code in _escapes(form)], []
@@ -102,7 +102,7 @@ def _escapes(form: CopyFormat) -> dict[int, str]:
 
 
 def large_line(fields: Sequence[Field], form: CopyFormat) -> list[bytes]:
-    """The line of a row with long fields, in parts, as bytes of the client's character set."""
+    """Return the line of a row with long fields, in parts, as bytes of the client's character set."""
     found: list[bytes] = []
     for part in _large_parts(fields, form):
         found.append(encode(part, form.encoding))
@@ -130,7 +130,7 @@ def _large_parts(fields: Sequence[Field], form: CopyFormat) -> Iterator[str]:
 
 
 def header_writer(form: CopyFormat) -> LineWriter:
-    """The names of the columns to the first line: quotes are forced for values only."""
+    """Return the function that writes the header. FORCE_QUOTE applies only to values, not to names."""
     return line_writer(replace(form, force_quote=frozenset()))
 
 
@@ -149,6 +149,6 @@ def _is_quoted(field: str, offset: int, form: CopyFormat, *, alone: bool) -> boo
 
 
 def _doubled(text: str, form: CopyFormat) -> str:
-    """The text as it stands between quotes."""
+    """Escape the quotes and escape characters of a text that will stand between quotes."""
     body = text.replace(form.escape, form.escape * 2) if form.escape != form.quote else text
     return body.replace(form.quote, form.escape + form.quote)

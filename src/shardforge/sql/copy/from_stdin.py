@@ -27,7 +27,7 @@ from shardforge.txn.bulk.loaded import Source
 
 BATCH_ROWS = 2000
 BATCH_BYTES = 4 * 1024 * 1024
-"""Rows are inserted once so many of them, or of the client's bytes, are held."""
+"""Rows are inserted once `BATCH_ROWS` of them are held, or this number of the client's bytes."""
 PIECE_BYTES = 64 * 1024
 """The number of bytes that are read between two yields."""
 SHOWN_BYTES = 100
@@ -51,7 +51,7 @@ class Insertion(NamedTuple):
 
 
 class CopyIn:
-    """One COPY FROM STDIN: lines are read, made rows and inserted in batches."""
+    """One COPY FROM STDIN that reads its lines itself, turns them into rows, and inserts these in batches."""
 
     def __init__(self, into: Insertion, skipped: SkippedRows | None = None) -> None:
         context, executable, table, columns, form, _ = into
@@ -76,8 +76,8 @@ class CopyIn:
             attnum: compile_expression(value, {root.change.row[attnum]: 0})
             for attnum, value in (root.change.domains if skipped else ())
         }
-        """The rules of domains, where a row that breaks one is left out."""
-        self._gaps: list[int] = []
+        """The checks of the columns' domains, if a row that fails one is to be left out."""
+        self._skipped_places: list[int] = []
         """The places in `_held` of the lines that were left out."""
         self._header_due = form.header
         self._rows: list[tuple[Any, ...]] = []
@@ -85,17 +85,17 @@ class CopyIn:
         """The input that `_rows` were made of, for error messages."""
         self._held_bytes = 0
         self._line = 0
-        """Lines before those held."""
+        """The number of lines that came before those in `_held`."""
         self._count = 0
 
     @property
     def rows(self) -> int:
-        """How many have come so far."""
+        """How many rows have arrived so far."""
         return self._count + len(self._rows)
 
     @property
     def lines(self) -> int:
-        """How many lines the rows had that are inserted, with the header."""
+        """How many lines the inserted rows have taken, with the header."""
         return self._line
 
     async def feed(self, data: bytes) -> None:
@@ -118,7 +118,7 @@ class CopyIn:
         self._header_due = self._header_due and not lines
 
     async def insert(self, encoded: Encoded, source: Source) -> None:
-        """Insert rows that somebody else has read; `source` has those that are kept."""
+        """Insert rows that a worker has encoded. If the worker keeps them, `source` makes their files later."""
         await self._copied.begin()
         blame = partial(self._blame_line, encoded.data)
         self._count += await self._copied.insert_encoded(encoded.portions, blame, source if encoded.kept else None)
@@ -129,17 +129,17 @@ class CopyIn:
         self._blame(offset, error)
 
     async def flush(self) -> bool:
-        """Insert what is held. False: the stream has ended, whatever still comes."""
+        """Insert the rows that are held. Return False if the end-of-data marker has been read."""
         if isinstance(self._stream, BinaryReader):
             await self._take(self._stream.read())
         await self._flush()
         return not (isinstance(self._stream, LineReader) and self._stream.ended)
 
     async def close(self) -> None:
-        """Nothing is kept beside the transaction."""
+        """Do nothing, because the transaction holds all that this COPY has made."""
 
     async def finish(self) -> str:
-        """Insert what is left."""
+        """Insert the remaining rows, and return the command tag."""
         await self._take(self._stream.finish())
         await self._flush()
         await self._copied.finish()
@@ -159,21 +159,21 @@ class CopyIn:
             if self._form.default is not None or self._domains or not self._read_columns(items):
                 self._read_rows(items)
             if self._stream.failure is not None:
-                raise self._broken(self._stream.failure)
+                raise self._with_line_number(self._stream.failure)
         except DatabaseError:
             await self._check_held()
             raise
         if len(self._held) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
             await self._flush()
 
-    def _broken(self, failure: QueryError) -> QueryError:
-        """The error of the stream after the lines held."""
+    def _with_line_number(self, failure: QueryError) -> QueryError:
+        """Add the line's number to an error of the stream, which comes after the lines that are held."""
         if not isinstance(self._stream, BinaryReader) or self._stream.started:
             failure.context = self._place(len(self._held))
         return failure
 
     def _read_columns(self, items: Sequence[Item]) -> bool:
-        """Read fields column by column; false, and nothing is done, where a row needs a closer look."""
+        """Read the fields column by column, which is fast. Return False, with nothing changed, on any problem."""
         readers = self._readers
         try:
             records = list(map(self._fields, items))
@@ -190,7 +190,7 @@ class CopyIn:
         return True
 
     def _read_rows(self, items: Sequence[Item]) -> None:
-        """Read fields one by one, for errors to tell which."""
+        """Read the fields row by row, so that an error can name its line and column."""
         line, inner = self._line_of(len(self._held) - 1), self._inner_end()
         for item in each(items):
             place = len(self._held)
@@ -206,7 +206,7 @@ class CopyIn:
                 raise
             values = self._values(fields, line)
             if values is None:
-                self._gaps.append(place)
+                self._skipped_places.append(place)
                 continue
             if len(values) < len(self._names):
                 missing = bad_format(f'missing data for column "{self._names[len(values)]}"')
@@ -221,7 +221,7 @@ class CopyIn:
                 raise QueryError("unexpected default marker in COPY data", "22P04", detail=detail)
 
     def _values(self, fields: Sequence[Any], line: int) -> list[Any] | None:
-        """The values of a line's fields; None when the line is left out."""
+        """Return the values of a line's fields, or None if the line is left out."""
         values = []
         for name, attnum, field, read in zip(self._names, self._attnums, fields, self._readers, strict=False):
             if field is DEFAULT_FIELD:
@@ -270,15 +270,15 @@ class CopyIn:
         if rows:
             self._count += await self._copied.insert(rows, self._blame)
         self._line = self._line_of(len(self._held) - 1) if self._held else self._line
-        self._rows, self._held, self._gaps, self._held_bytes = [], [], [], 0
+        self._rows, self._held, self._skipped_places, self._held_bytes = [], [], [], 0
 
     async def _check_held(self) -> None:
-        """A line that cannot be read ends the COPY, but an earlier one that breaks a rule is told first."""
+        """Check the rows before a line that cannot be read. If one breaks a constraint, its error comes first."""
         await self._copied.check(self._rows, self._blame)
 
     def _blame(self, offset: int, error: DatabaseError) -> None:
-        """Say which line an error is about."""
-        for gap in self._gaps:
+        """Add to an error the line of the row at `offset`."""
+        for gap in self._skipped_places:
             offset += gap <= offset
         late = error.sqlstate == "23505"  # PostgreSQL has forgotten the line by then, not its number
         error.context = self._place(offset, None if late else self._held[offset])
@@ -286,7 +286,7 @@ class CopyIn:
     # ---------------------------------------------------------------- places
 
     def _line_of(self, offset: int) -> int:
-        """The number of a line that is held. Line ends inside quotes count."""
+        """Return the number of a line that is held. Line ends inside quotes count too."""
         number = self._line + offset + 1
         if self._form.csv:
             inner = self._inner_end()
@@ -294,11 +294,11 @@ class CopyIn:
         return number
 
     def _inner_end(self) -> str:
-        """The line end inside quotes."""
+        """Return the character that counts as a line end inside quotes."""
         return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
 
     def _place(self, offset: int, shown: Item = None) -> str:
-        """`COPY t, line 2: "x"`, as much of it as is known."""
+        """Return the context of an error, such as `COPY t, line 2: "x"`. The text is left out if it is not known."""
         before = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
         return _with_text(f"COPY {self._table}, line {before}", shown)
 
@@ -308,7 +308,7 @@ def _with_text(place: str, shown: Item) -> str:
 
 
 def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:
-    """The reader that cuts a stream into lines, or into records of so many fields."""
+    """Return the reader that cuts a stream into lines, or into binary records of `width` fields."""
     return BinaryReader(width, started=form.tuples_only) if form.binary else LineReader(form)
 
 
@@ -317,7 +317,7 @@ def _itself(item: Item) -> Sequence[Any]:
 
 
 def _no_fields(line: Item) -> Sequence[Any]:
-    """A row without columns is an empty line. Anything else is a field too many."""
+    """Read a line for a table without columns. It must be empty: anything else is one field too many."""
     return [line] if line else []
 
 
@@ -327,7 +327,7 @@ def _cut(text: str) -> str:
 
 
 def _reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
-    """A field to a value of the column, cut, padded or rounded as an assignment does."""
+    """Return the function that turns a field into the column's value. It cuts, pads or rounds as assignment does."""
     if form.binary:
         read: Reader = checked(receive_function(column.type_oid, settings))
     else:

@@ -1,7 +1,8 @@
-"""The stream of a COPY FROM in text or CSV, cut into lines. PURE.
+"""Cuts the stream of a COPY FROM in text or CSV into lines. PURE.
 
-Source: PostgreSQL 15, CopyReadLine and CopyReadLineText in src/backend/commands/copyfromparse.c: the first line's end
-(newline, carriage return or both) is every line's, and another one is an error.
+The first line ends with a newline, a carriage return or both. All lines must end in that way, or it is an error.
+
+Source: PostgreSQL 15, CopyReadLine and CopyReadLineText in src/backend/commands/copyfromparse.c.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _TEXT_TO_END = re.compile(r"(?:[^\\\r\n]++|\\.)*+", re.DOTALL)
 
 
 class _CsvLine:
-    """The parts of a line of CSV: its end is the first line end outside quotes."""
+    """Finds the end of a line of CSV, which is the first line end outside quotes."""
 
     def __init__(self, form: CopyFormat) -> None:
         quote, escape = re.escape(form.quote), re.escape(form.escape)
@@ -37,7 +38,7 @@ class _CsvLine:
         self._quote, self._escape = form.quote, form.escape
 
     def end(self, text: str, start: int) -> int:
-        """Where the line from `start` on ends, or what is complete of it."""
+        """Return where the line at `start` ends. If a quote is not closed, return where that quote is."""
         if len(text) - start <= sliced.PIECE:
             found = self._whole.match(text, start)
             assert found is not None, "a line may be empty"
@@ -53,19 +54,20 @@ class _CsvLine:
 
 
 def _text_end(text: str, start: int) -> int:
-    """As `_CsvLine.end`, for the text format."""
+    """Return where the line at `start` ends in the text format."""
     return stretch_end(_TEXT_LINE, text, start, "\\")
 
 
 def bad_format(message: str, *, hint: str = "") -> QueryError:
-    """22P04: the stream is not what COPY's formats allow."""
+    """Return the error 22P04, for a stream that COPY's formats do not allow."""
     return QueryError(message, "22P04", hint=hint)
 
 
 class LineReader:
-    """Cuts a COPY FROM stream into lines. Feed it bytes; each call returns the lines completed.
+    """Cuts a COPY FROM stream into lines. Each call takes bytes, and returns the lines that they complete.
 
-    What is wrong with the line after those is kept as `failure`: it counts once they are taken.
+    An error in the next line is not raised, but kept as `failure`. The caller raises it after it has taken the lines
+    before.
     """
 
     def __init__(self, form: CopyFormat) -> None:
@@ -76,19 +78,19 @@ class LineReader:
         self._pieces: list[str] = []
         self._size = 0
         self._due = 0
-        """Look for lines once so much has come: a long line is not searched again at every piece."""
+        """Lines are searched only once this number of characters is held, so a long one is not read at every piece."""
         self.eol = form.line_end
-        """How lines end; empty while none has ended."""
+        """The characters that end a line. It is empty until the first line has ended."""
         self.ended = False
-        """The end-of-data marker has been read; what follows is ignored."""
+        """Whether the end-of-data marker has been read. What follows it is ignored."""
         self.failure: QueryError | None = None
 
     def feed(self, data: bytes) -> list[str]:
-        """The lines that `data` completes."""
+        """Return the lines that `data` completes."""
         return self._take(self._decoder.feed(data), final=False)
 
     def finish(self) -> list[str]:
-        """The last line, if the stream does not end with a line end."""
+        """Return the last line, if the stream does not end with a line end."""
         return self._take(self._decoder.feed(b"", final=True), final=True)
 
     def _take(self, text: str, *, final: bool) -> list[str]:
@@ -112,7 +114,7 @@ class LineReader:
             self.failure = error
 
     def _cut(self, text: str, *, final: bool) -> tuple[list[str], str]:
-        """The complete lines, and what is left."""
+        """Return the complete lines of a text, and the rest."""
         self.eol = self.eol or self._first_end(text, final=final)
         if len(text) > sliced.PIECE and not (self.eol and self.eol in text[: sliced.PIECE]):
             lines, rest = self._cut_with_care(text, final=final)
@@ -130,7 +132,7 @@ class LineReader:
         return lines, rest
 
     def _is_plain(self, text: str) -> bool:
-        """Whether each of the line's ends in the text ends a line, and nothing else does."""
+        """Whether the text can simply be split at `eol`: it has no quote, marker, escaped end or other line end."""
         if "\\." in text or (self._csv and self._quote in text):
             return False
         if not self._csv and ("\\\n" in text or "\\\r" in text):
@@ -142,7 +144,7 @@ class LineReader:
         return text.count("\r") == text.count("\n") == text.count("\r\n")
 
     def _first_end(self, text: str, *, final: bool) -> str:
-        """How the first line ends; empty while that cannot be told."""
+        """Return the characters that end the first line, or "" while that cannot be told."""
         ends = [at for at in (text.find("\n"), text.find("\r")) if at >= 0]
         if not ends:
             return ""
@@ -177,7 +179,7 @@ class LineReader:
             return lines, text[start:]
 
     def _end_of_data(self, lines: list[str], text: str, start: int, end: int, *, final: bool) -> tuple[list[str], str]:
-        """The marker of the text format: a line end follows it. A line may precede it."""
+        """Handle the text format's end-of-data marker. A line end must follow it, and a last line may precede it."""
         after, eol = text[end + 2 : end + 4], self.eol or "\n"
         if eol.startswith(after) and after != eol and not final:
             return lines, text[start:]

@@ -1,4 +1,4 @@
-"""Text of a COPY FROM with lines of many megabytes: looked through in portions, with a yield after each. PURE.
+"""Searches lines of many megabytes in portions, and yields to other statements after each portion. PURE.
 
 No portion ends amid an escape, so what holds for all portions holds for the text.
 """
@@ -13,11 +13,11 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 
 _ESCAPE_MAX: Final = 4
-"""Characters of the longest escape, which is an octal one."""
+"""The length of the longest escape, which is an octal one."""
 
 
 def portion_end(text: str, start: int, escape: str) -> int:
-    """Where the portion ends that begins at `start`."""
+    """Return the end of the portion that begins at `start`."""
     end = start + sliced.PIECE
     if end >= len(text):
         return len(text)
@@ -29,7 +29,7 @@ def portion_end(text: str, start: int, escape: str) -> int:
 
 
 def stretch_end(pattern: re.Pattern[str], text: str, start: int, escape: str) -> int:
-    """Where the longest match from `start` on ends, of a pattern that takes any number of characters and escapes."""
+    """Return the end of the longest match at `start`. The pattern takes any number of characters and escapes."""
     while True:
         stop = portion_end(text, start, escape)
         found = pattern.match(text, start, stop)
@@ -41,7 +41,7 @@ def stretch_end(pattern: re.Pattern[str], text: str, start: int, escape: str) ->
 
 
 def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
-    """The text between two places, in portions."""
+    """Yield the text between two places, in portions."""
     while start < end:
         stop = min(portion_end(text, start, escape), end)
         yield text[start:stop]
@@ -50,5 +50,5 @@ def portions(text: str, start: int, end: int, escape: str) -> Iterator[str]:
 
 
 def converted(text: str, start: int, end: int, escape: str, convert: Callable[[str], str]) -> str:
-    """The converted portions between two places."""
+    """Convert the text between two places portion by portion, and return the joined result."""
     return sliced.grown(map(convert, portions(text, start, end, escape)))

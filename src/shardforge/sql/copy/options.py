@@ -1,4 +1,4 @@
-"""The options of COPY: what may be said together, and what a CopyFormat results. PURE.
+"""Checks the options of COPY, and turns them into a `CopyFormat`. PURE.
 
 Source: PostgreSQL 15, ProcessCopyOptions in src/backend/commands/copy.c; its checks, in its order.
 """
@@ -42,12 +42,12 @@ _NO_DELIMITERS = "\\.abcdefghijklmnopqrstuvwxyz0123456789"
 
 
 def column_list(attributes: list[Node]) -> list[str]:
-    """The names of a list of String nodes."""
+    """Return the names in a list of String nodes."""
     return [item["String"]["sval"] for item in attributes]
 
 
 def copy_format(node: Node, client_encoding: str) -> CopyFormat:
-    """The format that the options of a CopyStmt ask for; `with_columns` adds those about single columns."""
+    """Return the format that a COPY's options ask for. `with_columns` adds the options about single columns."""
     given = _given(node)
     form = _text(given, "format", "text")
     if form in ("arrow", "parquet"):
@@ -130,7 +130,7 @@ def _header(given: Mapping[str, Node], *, is_from: bool) -> str:
 
 
 def _choice(given: Mapping[str, Node], name: str, *choices: str) -> str:
-    """An option that is one of some words; the first is the default."""
+    """Return an option that must be one of `choices`. The first choice is the default."""
     text = _text(given, name, choices[0])
     if text.lower() not in choices:
         raise QueryError(f'COPY {name.upper()} "{text}" not recognized', "22023")

@@ -24,7 +24,7 @@ class SkippedRows:
         self._notice = notice
 
     def skips(self, error: QueryError, line: int, column: str, field: str | None) -> bool:
-        """Whether the row is left out for this error of a field. Raises: 22P02 beyond REJECT_LIMIT."""
+        """Count a row with a bad field, and return whether it is left out. Raises: 22P02 beyond REJECT_LIMIT."""
         if not error.sqlstate.startswith(_OF_VALUES):
             return False
         self.count += 1

@@ -1,4 +1,4 @@
-"""COPY in both directions, and CREATE TABLE AS: rows moved in bulk."""
+"""The COPY statement: checks it, and makes the stream that sends or receives its rows."""
 
 from __future__ import annotations
 
@@ -51,7 +51,10 @@ Node = dict[str, Any]
 
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """COPY table|query TO and COPY table FROM: the client, or a file of this node."""
+    """Run COPY TO or COPY FROM.
+
+    With a client, the outcome holds the stream. A file of this node is copied before this returns.
+    """
     path, reads = node.get("filename"), bool(node.get("is_from"))
     if path is None:
         return await (_copy_from(session, node, prepared) if reads else _copy_to(session, node, prepared, params))
@@ -108,7 +111,7 @@ def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColu
 
 
 def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
-    """The format of a COPY TO, its query, and the relation that it is about with its columns, or "" and nothing."""
+    """Return the format and the query of a COPY TO, and the name and columns of its relation, if it has one."""
     query = node.get("query")
     if query is not None:
         return copy_format(node, session.settings.show("client_encoding")), query, "", ()
@@ -140,7 +143,7 @@ def _refuse_others(found: Relation | None, direction: str, hint: str) -> None:
 
 
 def _columns_to_copy(table: Table, given: list[str]) -> tuple[list[str], dict[str, Column]]:
-    """The columns named, or all that are not generated; and all that there are."""
+    """Return the named columns, or else all that are not generated. Also return all columns by their names."""
     known = {c.name: c for c in table.columns if not (c.dropped or c.hidden)}
     for number, name in enumerate(given):
         if name not in known:
@@ -154,7 +157,7 @@ def _columns_to_copy(table: Table, given: list[str]) -> tuple[list[str], dict[st
 
 
 class _Out:
-    """COPY TO STDOUT: the rows, and how many they were."""
+    """The part of COPY TO STDOUT that all formats share: it yields the query's rows, and counts them."""
 
     def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
         self.columns = len(columns)
@@ -167,7 +170,7 @@ class _Out:
         self._count = 0
 
     async def batches(self) -> AsyncIterator[list[Row]]:
-        """The rows, which may be packed."""
+        """Yield the rows in batches. They may be packed."""
         if self._outcome.packed_batches is None:
             rows = self._outcome.packed_rows or []
             self._count += len(rows)
@@ -178,7 +181,7 @@ class _Out:
             yield rows
 
     def tag(self) -> str:
-        """COPY and the number of rows."""
+        """Return the command tag, with the number of rows."""
         return f"COPY {self._count}"
 
 
@@ -188,7 +191,7 @@ class _TextOut(_Out):
     binary = False
 
     async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
-        """Lines, joined into pieces of a convenient size."""
+        """Yield the lines, joined into one piece for each batch."""
         write = line_writer(self._form)
         outputs = [output_function(type_oid, self._settings) for type_oid in self._types]
         encoding = self._form.encoding
@@ -207,7 +210,7 @@ class _TextOut(_Out):
 
 
 def _texts(rows: Sequence[Row], outputs: Sequence[Callable[[Any], str]]) -> list[list[str | None]]:
-    """The fields of some rows, column by column."""
+    """Return the fields of some rows as texts, column by column."""
     columns = zip(each(outputs), zip(*rows, strict=True), strict=True)
     return [[None if value is None else out(value) for value in values] for out, values in columns]
 
@@ -223,7 +226,7 @@ class BinaryOut(_Out):
     binary = True
 
     async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
-        """The header, a piece for each tuple, and the trailer."""
+        """Yield the header, a piece for each tuple, and the trailer."""
         write = tuple_writer([send_function(type_oid, self._settings) for type_oid in self._types])
         yield HEADER
         async for rows in self.batches():
@@ -244,7 +247,7 @@ async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> O
 
 
 async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tuple[CopyInStream, Table]:
-    """The receiver of the rows, and the table."""
+    """Return the stream that receives the rows, and their table."""
     into = await _insertion(session, node, prepared)
     if not into.form.columns:
         return _rows_in(session, node, prepared, into), into.table
@@ -266,7 +269,7 @@ def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insert
 
 
 class _Watched:
-    """A COPY FROM that pg_stat_progress_copy shows."""
+    """Wraps a COPY FROM, and shows its progress in pg_stat_progress_copy."""
 
     def __init__(self, copy: CopyInStream, session: SessionState, table: int) -> None:
         self.columns = copy.columns
@@ -277,7 +280,7 @@ class _Watched:
 
     @property
     def rows(self) -> int:
-        """How many have come so far."""
+        """How many rows have arrived so far."""
         return self._copy.rows
 
     async def feed(self, data: bytes) -> None:
@@ -289,16 +292,17 @@ class _Watched:
             self._progress.skipped = self._copy.skipped.count
 
     async def finish(self) -> str:
-        """Store what is left."""
+        """Store the remaining rows, and return the command tag."""
         return await preemptible(self._copy.finish())
 
     async def close(self) -> None:
-        """The COPY is over, or given up."""
+        """Remove the progress, and close the stream."""
         self._shown.pop(self._session_id, None)
         await self._copy.close()
 
 
 async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> Insertion:
+    """Prepare the INSERT that takes the rows of a COPY FROM, and lock its tables."""
     relation = node["relation"]
     found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)
     if isinstance(found, View) and found.fires_instead("i"):

@@ -1,12 +1,15 @@
-"""Sends the changes of publications through slots, as PostgreSQL's logical replication does.
+"""This package sends the changes of publications through slots, as PostgreSQL's logical replication does.
 
-commands    the commands of a replication connection
-functions   the SQL functions that read a slot and that emit messages
-options     what a consumer asks of pgoutput
-slots       a session's use of slots, and the limit on how far they may fall behind
-sender      one stream: keepalives, and the consumer's confirmations
-decoder     a change feed over the published tables and the catalog, as whole transactions
-order       the order of the changes within a transaction
-tables      the messages for the rows of one table
-pgoutput    the messages as bytes, for both directions
+    commands    runs the commands of a replication connection
+    functions   implements the SQL functions that read a slot and that emit messages
+    options     checks what a consumer asks of pgoutput
+    slots       takes and moves slots for a session, and limits how far they may fall behind
+    sender      runs one stream, with its keepalives and the consumer's confirmations
+    decoder     turns a change feed over the published tables and the catalog into whole transactions
+    order       puts the changes within a transaction into an order that a subscriber can apply
+    tables      makes the messages for the rows of one table
+    pgoutput    writes and reads the messages as bytes; `sql.subscriptions` uses it too
+    pauses      implements the two commands by which a client holds a subscription at a position
+
+The design is in docs/design/logical-replication.md.
 """

@@ -53,13 +53,13 @@ class _Words:
         self._left = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
 
     def take(self, word: str) -> bool:
-        """Pass over a key word, if it comes next."""
+        """Consume a key word if it comes next, and return whether it did."""
         found = self._left[-1:] == [word]
         del self._left[len(self._left) - found :]
         return found
 
     def value(self) -> str:
-        """The next name or constant. Raises: 42601."""
+        """Consume and return the next name or constant. Raises: 42601."""
         token = self._left.pop() if self._left else ""
         if len(token) > 1 and token[0] in "'\"":
             return str(token[1:-1].replace(token[0] * 2, token[0]))
@@ -68,7 +68,7 @@ class _Words:
         return str(token.lower())
 
     def options(self) -> dict[str, str]:
-        """The options in parentheses, if there are any; nothing may follow. Raises: 42601."""
+        """Consume and return the options in parentheses, if there are any. Raises: 42601 if anything follows."""
         found: dict[str, str] = {}
         more = self.take("(")
         while more:
@@ -89,7 +89,7 @@ def _syntax_error() -> QueryError:
 
 
 async def run(session: TransactionControl, text: str) -> Outcome | Sender:
-    """Carry out a command; START_REPLICATION gives the stream."""
+    """Carry out a replication command. START_REPLICATION returns the `Sender` of its stream."""
     check_failed_block(session, None)
     if not session.in_block:
         shared_snapshots.end_exports(session)
@@ -127,7 +127,7 @@ async def run(session: TransactionControl, text: str) -> Outcome | Sender:
 
 
 def physical() -> QueryError:
-    """The error for whoever wants PostgreSQL's own log."""
+    """Return the error for a client that asks for physical replication."""
     return unsupported("physical replication", hint="Logical replication connects with replication=database.")
 
 

@@ -1,10 +1,13 @@
-"""The commits of a database as messages of pgoutput: whole transactions, in the order of their timestamps.
+"""Turns the commits of a database into messages of pgoutput: whole transactions, in the order of their timestamps.
 
 One feed follows the published tables, their journal and the catalog. So the decoder has the catalog as it was at each
-commit, and reads old rows by their definitions of then. When other storages are published, the feed follows those.
+commit, and reads old rows by the definitions that they had then. When other storages are published, the feed switches
+to those.
 
 A commit's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are sent as
-one transaction. Invariant: the changes of a transaction, and their order, depend only on what is stored.
+one transaction.
+
+Invariant: the changes of a transaction, and their order, depend only on what is stored.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ Noted = tuple[SentTable, journal.Step] | journal.Message
 
 
 class _Spans:
-    """Keys for a feed: the rows of some tables, and perhaps the catalog and the journal."""
+    """The `Keys` that a feed follows: the rows of some tables, and perhaps the catalog and the journal."""
 
     def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
         self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
@@ -63,15 +66,15 @@ class _Spans:
         self.table_of = table_finder(tables)
 
     def whole(self) -> list[Bounds]:
-        """See `Keys`."""
+        """Return the spans in the order of their keys."""
         return sorted(self._spans)
 
     def owner(self) -> Callable[[bytes], bool] | None:
-        """See `Keys`."""
+        """Return a test for the keys of these tables if colocated ones share their spans, and otherwise None."""
         return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
 
     def infix(self) -> bytes:
-        """See `Keys`."""
+        """Return the bytes that all these keys contain. The keys of several tables have none in common."""
         return b""
 
 
@@ -80,7 +83,7 @@ def _of_catalog(key: bytes) -> bool:
 
 
 class _Era:
-    """What is published between two changes of the catalog."""
+    """The tables that are published between two changes of the catalog."""
 
     def __init__(self, catalog: CatalogSnapshot, names: Collection[str], form: Format) -> None:
         self.catalog = catalog
@@ -98,31 +101,34 @@ class _Era:
         self._sent: dict[int, SentTable] = {}
 
     def sent(self, oid: int) -> SentTable:
-        """The messages of a published table."""
+        """Return the object that makes a published table's messages."""
         if oid not in self._sent:
             self._sent[oid] = SentTable(self.catalog, self.tables[oid], self._by[oid], self._form)
         return self._sent[oid]
 
 
 class Decoder:
-    """Made by `open`, and used on a preemptible stack. Close it."""
+    """Decodes the changes of one slot. Make it with `open`, use it on a preemptible stack, and close it."""
 
     _era: _Era
     _feed: Feed
 
     def __init__(self, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> None:
         self.position = slot.kept
-        """Everything up to here is decoded."""
+        """All commits up to this position are decoded."""
         self.positions = Positions(slot)
         self._start = max(asked, slot.confirmed)
-        """The consumer has the transactions up to here. They are decoded all the same, because their rows count."""
+        """The consumer already has the transactions up to here.
+
+        They are decoded, because positions count their rows.
+        """
         self._is_piece = partial(journal.is_piece, slot.database)
         self._coordinator, self._clock, self._names = session.coordinator, session.instance.clock, options.publications
         self._wants_emitted = options.messages
         self._alone: journal.Message | None = None
-        """The message at this timestamp that belongs to no transaction."""
+        """The emitted message at the current timestamp that belongs to no transaction."""
         settings = Settings({name: session.settings.show(name) for name in _OF_TEXT})
-        settings.catalog_now = lambda: self._era.functions  # for the labels that enums had then
+        settings.catalog_now = lambda: self._era.functions  # enums are written with the labels that they had then
         self._form = Format(settings, options.binary, session.context())
         self._described: dict[int, bytes] = {}
         self._messages: list[bytes] = []
@@ -133,7 +139,7 @@ class Decoder:
 
     @classmethod
     async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
-        """The changes of some publications that a slot has after a position. Raises: 72000 if they are not kept."""
+        """Open a decoder that sends a slot's changes after `asked`. Raises: 72000 if they are no longer kept."""
         decoder, since = cls(session, options, slot, asked), slot.kept
         rows = [row async for rows in rows_at(session.coordinator, _Spans((), _CATALOG), since) for _, row in rows]
         described = [(KIND_OF[type(found)], database, found) for database, found in map(codec.decode_row, each(rows))]
@@ -147,32 +153,32 @@ class Decoder:
 
     @property
     def sent(self) -> Timestamp:
-        """The consumer has everything up to here, once it has the batches so far.
+        """The position up to which the consumer has everything, once it has received the batches so far.
 
         PeerDB comes back with a keepalive's position plus one, so that position has to be decoded too.
         """
         return max(Timestamp(self.position - 1), self.positions.last_commit, self._start)
 
     def close(self) -> None:
-        """Let go of old versions."""
+        """Close the feed, so that it no longer keeps old versions."""
         self._feed.close()
 
     async def wait(self, seconds: float) -> None:
-        """Return when something may have been committed, or after so many seconds."""
+        """Wait until something may have been committed, but no longer than `seconds`."""
         await self._feed.wait(seconds)
 
     async def messages(self, last: Timestamp = INFINITY) -> Batches:
-        """Batches of all that was committed before this call, up to `last`. Small transactions are read together."""
+        """Yield, in batches, all that was committed before this call, up to `last`."""
         feed, until = self._feed, min(await self._coordinator.oracle.next(), max(last, self.position))
         await feed.fill(until)
         while due := await feed.due(until):
             old = self._era
             if small := _small_ones(due):
-                await self._small(small)
+                await self._decode_small(small)
             else:
-                async for batch in self._any(due[0][0]):
+                async for batch in self._decode_one(due[0][0]):
                     yield batch
-            yield self._taken()
+            yield self._take_messages()
             feed.advance(self.position)
             if (new := self._era) is not old and new.storages != old.storages:
                 added = [table for table in new.tables.values() if storage_number(table) not in old.storages]
@@ -182,8 +188,8 @@ class Decoder:
         feed.advance(until)
         self.position = feed.position
 
-    async def _small(self, hints: Sequence[Hint]) -> None:
-        """Transactions whose hints are all here, and that leave the catalog alone."""
+    async def _decode_small(self, hints: Sequence[Hint]) -> None:
+        """Decode several transactions together. All their hints are given, and none has changed the catalog."""
         era = self._era
         read = await read_changes(self._coordinator.client, [hint for hint in hints if era.spans.table_of(hint[1])])
         changes = {timestamp: list(some) for timestamp, some in groupby(read, key=attrgetter("timestamp"))}
@@ -196,8 +202,8 @@ class Decoder:
                 pass  # all go out in one batch
             self._commit()
 
-    async def _any(self, timestamp: Timestamp) -> Batches:
-        """A transaction of any size, which may have changed the catalog."""
+    async def _decode_one(self, timestamp: Timestamp) -> Batches:
+        """Decode one transaction, which may be of any size and may have changed the catalog."""
         self._timestamp, old = timestamp, self._era
         of_catalog = self._read((timestamp, _CATALOG[0]), (timestamp, _CATALOG[1]), _of_catalog)
         redefined = [_redefinition(one) async for some in of_catalog for one in some]
@@ -218,12 +224,12 @@ class Decoder:
                 yield [(sent(rows.table_of(change.key) or 0), change) for change in some]
 
         async for _ in self._rows(changes, partial(self._entries, journaled, sent)):
-            yield self._taken()
+            yield self._take_messages()
         if refilled:
-            async for batch in self._empty(old, refilled):
+            async for batch in self._send_emptying(old, refilled):
                 yield batch
-            async for _ in self._fill(refilled):
-                yield self._taken()
+            async for _ in self._send_new_rows(refilled):
+                yield self._take_messages()
         self._commit()
 
     async def _rows(
@@ -231,7 +237,7 @@ class Decoder:
         changes: Callable[[], Portions[tuple[SentTable, Change]]],
         entries: Callable[[], Portions[Noted]],
     ) -> AsyncIterator[None]:
-        """Send a transaction's rows, with a pause after each portion. Both arguments are read several times."""
+        """Send a transaction's rows, and yield after each portion. Both arguments are called once for each pass."""
 
         async def net(part: Callable[[bytes, bytes | None, bytes | None], Versions]) -> AsyncIterator[None]:
             for send in Order(self._send).passes():
@@ -283,7 +289,7 @@ class Decoder:
     def _wanted(
         self, entries: Iterable[journal.Entry], storages: Mapping[int, int], sent: Callable[[int], SentTable]
     ) -> list[Noted]:
-        """The messages, and the steps in some storages, which are given with the oids of their tables."""
+        """Keep the emitted messages that the consumer wants, and the steps in `storages`, which maps them to tables."""
         return [
             (sent(storages[entry.storage]), entry) if isinstance(entry, journal.Step) else entry
             for entry in entries
@@ -292,8 +298,8 @@ class Decoder:
 
     # ---- new storages ----------------------------------------------------------------------------
 
-    async def _empty(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
-        """Take away all rows that some tables had before the transaction."""
+    async def _send_emptying(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
+        """Send the TRUNCATE or the deletes that remove the rows which these tables had before the transaction."""
         emptied: list[SentTable] = []
         for one in tables:
             before = old.tables.get(one.table.id)
@@ -326,10 +332,10 @@ class Decoder:
                 for _, value in each(rows):
                     if table.passes("delete", row := table.decode(value)):
                         self._send(table, table.delete(row))
-                yield self._taken()
+                yield self._take_messages()
 
-    def _fill(self, tables: Sequence[SentTable]) -> AsyncIterator[None]:
-        """Send all rows of new storages as new ones. They need not be versions of this transaction."""
+    def _send_new_rows(self, tables: Sequence[SentTable]) -> AsyncIterator[None]:
+        """Send all rows of these tables' new storages as inserts, whichever transaction has written them."""
         timestamp, storages = self._timestamp, {storage_number(one.table): one.table.id for one in tables}
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
@@ -370,7 +376,7 @@ class Decoder:
             self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
 
     def _describe(self, table: SentTable) -> None:
-        """Begin the transaction and describe the table, unless the consumer has that."""
+        """Send BEGIN and the table's description, unless the consumer already has them."""
         self._begin()
         if self._timestamp > self._start and self._described.get(table.oid) != table.description:
             self._described[table.oid] = table.description
@@ -397,13 +403,13 @@ class Decoder:
             self.positions.end(timestamp)
         self.position = timestamp
 
-    def _taken(self) -> list[bytes]:
+    def _take_messages(self) -> list[bytes]:
         messages, self._messages = self._messages, []
         return messages
 
 
 def _small_ones(due: list[Hint]) -> list[Hint]:
-    """The first transactions that are there whole, and that leave the catalog alone."""
+    """Return the hints of the first transactions that are complete in `due`, and have not changed the catalog."""
     cut = next((timestamp for timestamp, key in due if _of_catalog(key)), due[-1][0] + (len(due) < BATCH))
     return due[: bisect_left(due, (cut, b""))]
 
@@ -425,7 +431,7 @@ def _whole_change(key: bytes, before: bytes | None, after: bytes | None) -> Vers
 
 
 def _is_refilled(before: Table | None, table: Table) -> bool:
-    """Whether a table is new, or has a new storage with other rows. A mere rewrite has the same ones."""
+    """Whether a table is new, or has a new storage with other rows. A mere rewrite keeps the same rows."""
     return before is None or max(table.truncated_epoch, table.written_epoch) > before.epoch
 
 

@@ -1,4 +1,4 @@
-"""The work of the SQL functions that read a slot and that emit messages.
+"""Implements the SQL functions that read a slot and that emit messages.
 
 Source: PostgreSQL 15, src/backend/replication/logical/logicalfuncs.c.
 """
@@ -31,11 +31,11 @@ Row: TypeAlias = tuple[int, int, bytes]
 """A position, the number of a transaction, and a message of pgoutput."""
 
 MEMORY_BYTES: Final = 1 << 20
-"""Rows go to a temporary file whenever their messages take so much."""
+"""The rows go to a temporary file whenever their messages take more than this."""
 
 
 class _Answer:
-    """The rows of one call. All are found before the first is returned, so the slot is free while they are used."""
+    """The rows of one call. All are read before the first is returned, so the slot is free while they are used."""
 
     def __init__(self, spill: SpillSpace) -> None:
         self._spill = spill
@@ -44,7 +44,10 @@ class _Answer:
         self._bytes = 0
 
     async def fill(self, decoder: Decoder, last: Timestamp, enough: int | None) -> Timestamp:
-        """Take whole transactions up to a position, or until there are enough rows. Returns where they end."""
+        """Read whole transactions up to `last`, or until there are `enough` rows.
+
+        Return the position where they end.
+        """
         count = number = position = 0
         async with aclosing(decoder.messages(last)) as batches:
             async for batch in batches:
@@ -73,7 +76,7 @@ class _Answer:
 
 
 class ReplicationFunctions:
-    """One session's."""
+    """Reads slots and emits messages for the SQL functions of one session."""
 
     def __init__(self, session: TransactionControl) -> None:
         self._session = session
@@ -81,7 +84,10 @@ class ReplicationFunctions:
     async def changes(
         self, name: str, last: int | None, enough: int | None, given: Mapping[str, str], *, consumes: bool
     ) -> Iterator[Row]:
-        """What a stream of a slot would send now. A limit of 0 is none. Raises: as START_REPLICATION."""
+        """Return what a stream of the slot would send now, and move the slot if the call `consumes` that.
+
+        A `last` or `enough` of 0 or None sets no limit. Raises the errors of START_REPLICATION.
+        """
         session, slots = self._session, SessionSlots(self._session)
         if consumes and ATTEMPT in session.savepoints:  # its second run would miss the changes
             hint = "Store the changes with a plain INSERT ... SELECT first, or peek at them and advance the slot."

@@ -17,7 +17,7 @@ _VERSION_MAX: Final = 4
 
 
 class Options(NamedTuple):
-    """What a consumer asks for."""
+    """The options that a consumer has asked for."""
 
     publications: list[str]
     binary: bool
@@ -25,12 +25,12 @@ class Options(NamedTuple):
 
 
 def is_on(given: Mapping[str, str], name: str) -> bool:
-    """Whether a switch is given, and not as off."""
+    """Whether a switch is given with a value other than off."""
     return given.get(name, "off").lower() not in ("off", "false", "0")
 
 
 def options_of(catalog: CatalogSnapshot, given: Mapping[str, str]) -> Options:
-    """The options that some names and values stand for. Raises: 22023, 0A000, 42704, 54000."""
+    """Check the options that a consumer has given by name, and return them. Raises: 22023, 0A000, 42704, 54000."""
     for name, value in given.items():
         if name not in _KNOWN:
             raise QueryError(f"unrecognized pgoutput option: {abridged(name)}", "22023")

@@ -1,9 +1,11 @@
-"""The order of a transaction's changes. A subscriber checks unique keys row by row, so it has to be one that works.
+"""Puts the changes of a transaction into an order that a subscriber can apply, though it checks unique keys row by row.
 
-A feed has the net change of each row. Deletes come first and inserts last. Between them come the steps of the journal
-(`catalog.replication.journal`), as they were made. Updates of unique values are steps, unless the cluster's version or
-the publication is newer than they are. Then an update that gives up a value that an update takes is sent as a delete
-and a later insert. Messages and the late steps between them follow all of this.
+A feed gives only the net change of each row. Deletes are sent first and inserts last. Between them come the steps of
+the journal (`sql.catalog.replication.journal`), in the order in which they were made. Emitted messages, and the late
+steps between them, follow all of this.
+
+An update of a unique value is normally a step. It is not if the cluster's version or the publication is newer than the
+update. Then an update that gives up a value which another update takes is sent as a delete and a later insert.
 """
 
 from __future__ import annotations
@@ -27,17 +29,17 @@ _APART: Final = {"insert", "delete"}
 
 
 class Order:
-    """Sends net changes. Give each of `passes` all of them, as (table, stored row before, after)."""
+    """Sends net changes in a safe order. Call each of the `passes` for all changes, as (table, before, after)."""
 
     def __init__(self, send: Send) -> None:
         self._send = send
         self._taken: set[bytes] | None = set()
-        """The unique keys that updates take; None: too many to be kept."""
+        """The unique keys that updates take, or None if they are too many to keep."""
         self._moves = 0
         self._inserts = False
 
     def passes(self) -> Iterator[Pass]:
-        """One pass is enough unless tables have unique indexes beside their primary keys."""
+        """Yield the passes that are needed. One is enough unless a table has a unique index beside its primary key."""
         yield self._first
         if self._moves:
             yield self._give_up
@@ -73,7 +75,7 @@ class Order:
             self._send(table, table.insert(new) if apart else table.update(old, new))
 
     def _moved(self, table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row, Row, bool] | None:
-        """Of an update that changes unique keys: both rows, and whether it goes as a delete and an insert."""
+        """For an update of unique keys, return both rows and whether it is sent as a delete and an insert."""
         old, new = _visible(table, before, after) if table.unique else (None, None)
         if old is None or new is None or (had := table.unique_keys(old)) == (has := table.unique_keys(new)):
             return None
@@ -88,13 +90,13 @@ class Order:
 
 
 class _Row:
-    """A key that has steps."""
+    """What the replay knows of a key that has steps."""
 
     def __init__(self, first: bytes | None, *, written: bool) -> None:
         self.first = first
-        """What the first step has found there."""
+        """The row that the first step has found at the key."""
         self.written = written
-        """Whether that may differ from the row before the transaction."""
+        """Whether `first` may differ from the row before the transaction."""
         self.unsent = written and first is not None
         """Whether the row is new, and has yet to be inserted."""
         self.last = first
@@ -103,10 +105,11 @@ class _Row:
 
 
 class Replay:
-    """Sends a transaction's steps, between the changes that only the versions tell.
+    """Sends a transaction's steps, between the changes that are known only from the versions of rows.
 
-    Give all steps to `learn`, then send the `earlier` changes, `send` the steps, and send the `later` changes.
-    A late step is only given to `prepare` in its turn. These are sent afterwards, followed by the `last` changes.
+    The caller gives all steps to `learn`, sends the `earlier` changes, calls `send` for each step, and sends the
+    `later` changes. For a late step it calls only `prepare` at that point. It sends the late steps afterwards, and then
+    the `last` changes.
     """
 
     def __init__(self, send: Send) -> None:
@@ -115,7 +118,7 @@ class Replay:
 
     @property
     def has_steps(self) -> bool:
-        """Whether it has learnt of any."""
+        """Whether `learn` has been given any step."""
         return bool(self._rows)
 
     def learn(self, table: SentTable, step: Step) -> None:
@@ -134,7 +137,7 @@ class Replay:
         return row
 
     def earlier(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
-        """The update or delete of a key that precedes all steps. It may free a value that a step takes."""
+        """Return the key's update or delete that comes before all steps. It may free a value that a step takes."""
         row = self._rows.get(key)
         if before is None or (row is not None and not row.written):
             return None, None
@@ -144,7 +147,7 @@ class Replay:
         return before, row.first
 
     def prepare(self, table: SentTable, step: Step) -> None:
-        """Insert the row that a step changes, if it is new and this is its first one."""
+        """Insert the row that a step changes, if the row is new and this is its first step."""
         if step.old is not None and step.rewrites and (row := self._rows[table.key_of(step.old)]).unsent:
             row.unsent = False
             self._change(table, *_visible(table, None, step.old))
@@ -166,20 +169,24 @@ class Replay:
             self._send(table, table.delete(old))
 
     def later(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
-        """The insert of a key without steps. Steps may also end early, while a table is in no publication."""
+        """Return the key's change that comes after the steps.
+
+        That is the insert of a key without steps, or the rest of a change whose steps have ended early. They end early
+        while a table is in no publication.
+        """
         row = self._rows.get(key)
         if row is None:
             return (None, after) if before is None else (None, None)
         return (None, None) if row.late or row.last == after else (row.last, after)
 
     def last(self, key: bytes, before: bytes | None, after: bytes | None) -> Versions:
-        """What is left of the change of a key whose late steps have ended early."""
+        """Return what is left of the change of a key whose late steps have ended early."""
         row = self._rows.get(key)
         return (row.last, after) if row is not None and row.late and row.last != after else (None, None)
 
 
 def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:
-    """A row before and after, as far as the subscriber has it. An update may move it across the row filter."""
+    """Return a row before and after, as the subscriber sees it. An update may move it across the row filter."""
     action = "insert" if before is None else "delete" if after is None else "update"
     if action not in table.actions or not (before is None or table.identified):
         return None, None

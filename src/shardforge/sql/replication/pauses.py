@@ -18,10 +18,11 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.state import SessionState
 
 LEASE_NS: Final = 10_000_000_000
+"""How long a pause lasts unless the client asks for it again."""
 
 
 async def _pause(instance: Instance, asked: tuple[int, int, int]) -> int:
-    """Return the position before which this process's worker has applied all; 0 if it has no worker."""
+    """Pause the worker here. Return the position before which it has applied everything, or 0 if there is none."""
     subscription, position, lease_ns = asked
     attempts, receiving = instance.attempts.get(subscription), instance.receiving.get(subscription)
     if attempts is None:
@@ -43,7 +44,7 @@ def _subscription(session: SessionState, name: str) -> int:
 
 
 async def pause(session: SessionState, name: str, position: int) -> Literal["before", "at", "beyond"]:
-    """Hold back what commits at a position or later, and tell where the tables are. Raises: 42501, 42704."""
+    """Hold back the commits at `position` or later, and return where the tables are. Raises: 42501, 42704."""
     subscription = _subscription(session, name)
     reached = max(await PAUSE.ask_all(session.instance, (subscription, position, LEASE_NS)))
     copied = (await positions.subscribed_tables(session.coordinator, subscription)).values()
@@ -55,5 +56,5 @@ async def pause(session: SessionState, name: str, position: int) -> Literal["bef
 
 
 async def resume(session: SessionState, name: str) -> None:
-    """End a pause before its time. Raises: 42501, 42704."""
+    """End a pause before its lease runs out. Raises: 42501, 42704."""
     await PAUSE.ask_all(session.instance, (_subscription(session, name), 0, 0))

@@ -1,4 +1,4 @@
-"""The messages of logical replication, written and read. PURE. Times are microseconds since 2000.
+"""Writes and reads the messages of logical replication. PURE. Times are microseconds since 2000.
 
 Source: PostgreSQL 15, chapters 55.4 (streaming replication) and 55.9 (logical replication message formats).
 """
@@ -72,7 +72,7 @@ class RowChange(NamedTuple):
     kind: int
     relation: int
     old: Values | None
-    """The row's identity, unless it is that of `new`."""
+    """The row's identity, or None if `new` has the same."""
     new: Values | None
 
 
@@ -80,36 +80,36 @@ class RowChange(NamedTuple):
 
 
 def data_header(position: int, now_us: int) -> bytes:
-    """The beginning of a data message."""
+    """Make the beginning of a data message."""
     return _DATA.pack(b"w", position, position, now_us)
 
 
 def read_data_header(message: bytes) -> tuple[int, int]:
-    """The position of a data message, and when it was sent."""
+    """Return the position of a data message, and when it was sent."""
     _, position, _, sent_us = _DATA.unpack_from(message)
     return position, sent_us
 
 
 def keepalive(position: int, now_us: int, *, answer: bool) -> bytes:
-    """Says that all up to a position was sent."""
+    """Make a keepalive, which says that everything up to a position was sent."""
     return _KEEPALIVE.pack(b"k", position, now_us, answer)
 
 
 def read_keepalive(message: bytes) -> tuple[int, int]:
-    """The position and the time of a keepalive."""
+    """Return the position and the time of a keepalive."""
     _, position, sent_us, _ = _KEEPALIVE.unpack_from(message)
     return position, sent_us
 
 
 def status(received: int, flushed: int, now_us: int, *, answer: bool) -> bytes:
-    """Says how far the consumer is. `answer` asks for a keepalive."""
+    """Make the message that says how far the consumer is. `answer` asks for a keepalive."""
     return _STATUS.pack(b"r", received, flushed, flushed, now_us, answer)
 
 
 def read_status(message: bytes) -> tuple[int, int, int, bool] | None:
-    """What a consumer has written, flushed and applied, and whether to answer; None for a standby's feedback.
+    """Return a consumer's written, flushed and applied positions, and whether it wants an answer.
 
-    Raises: 08P01.
+    Return None for a standby's feedback. Raises: 08P01.
     """
     if message[:1] == b"h":
         return None
@@ -122,12 +122,12 @@ def read_status(message: bytes) -> tuple[int, int, int, bool] | None:
 
 
 def lsn_text(position: int) -> str:
-    """A position as commands and messages have it."""
+    """Write a position in the form that commands and messages use."""
     return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
 
 
 def lsn_of(text: str) -> int:
-    """The position that `lsn_text` has written."""
+    """Read a position that `lsn_text` has written."""
     high, _, low = text.partition("/")
     return int(high, 16) << 32 | int(low, 16)
 
@@ -136,40 +136,40 @@ def lsn_of(text: str) -> int:
 
 
 def begin(commit: int, commit_us: int, number: int) -> bytes:
-    """A transaction whose commit is at a position."""
+    """Make the BEGIN of a transaction whose commit is at the position `commit`."""
     return _BEGIN.pack(b"B", commit, commit_us, number)
 
 
 def read_begin(message: bytes) -> int:
-    """The position of the transaction's commit."""
+    """Return the position of the commit from a transaction's BEGIN."""
     position: int = _BEGIN.unpack_from(message, DATA_HEADER)[1]
     return position
 
 
 def read_number(message: bytes) -> int:
-    """The number of the transaction that begins."""
+    """Return the number of the transaction from its BEGIN."""
     number: int = _BEGIN.unpack_from(message, DATA_HEADER)[3]
     return number
 
 
 def commit(position: int, end: int, commit_us: int) -> bytes:
-    """The end of a transaction."""
+    """Make the COMMIT of a transaction."""
     return _COMMIT.pack(b"C", 0, position, end, commit_us)
 
 
 def read_commit(message: bytes) -> tuple[int, int]:
-    """The position behind the transaction, and the time of its commit."""
+    """Return the position behind the transaction, and the time of its commit."""
     _, _, _, end, commit_us = _COMMIT.unpack_from(message, DATA_HEADER)
     return end, commit_us
 
 
 def emitted_header(position: int, prefix: bytes, size: int, *, transactional: bool) -> bytes:
-    """The beginning of a message of pg_logical_emit_message, whose content has so many bytes."""
+    """Make the beginning of a message of pg_logical_emit_message, whose content has `size` bytes."""
     return _MESSAGE.pack(b"M", transactional, position) + prefix + b"\0" + size.to_bytes(4, "big")
 
 
 def read_emitted(message: bytes) -> tuple[bool, int, str, bytes]:
-    """Whether such a message is transactional, its position, its prefix and its content."""
+    """Return whether an emitted message is transactional, and its position, prefix and content."""
     _, transactional, position = _MESSAGE.unpack_from(message, DATA_HEADER)
     prefix, at = _name(message, DATA_HEADER + _MESSAGE.size)
     return transactional, position, prefix, message[at + 4 :]
@@ -179,7 +179,7 @@ def read_emitted(message: bytes) -> tuple[bool, int, str, bytes]:
 
 
 def relation(table: Relation, encode: Callable[[str], bytes]) -> bytes:
-    """The description of a table."""
+    """Make the description of a table."""
     names = encode(f"{table.schema}\0{table.name}\0{table.identity}")
     columns = [
         bytes([one.identifies]) + encode(f"{one.name}\0") + _TYPE.pack(one.type_oid, one.typmod)
@@ -189,7 +189,7 @@ def relation(table: Relation, encode: Callable[[str], bytes]) -> bytes:
 
 
 def read_relation(message: bytes) -> Relation:
-    """The description of a table."""
+    """Read the description of a table."""
     schema, at = _name(message, DATA_HEADER + 5)
     name, at = _name(message, at)
     identity, count, columns = chr(message[at]), int.from_bytes(message[at + 1 : at + 3], "big"), []
@@ -210,12 +210,12 @@ def _name(message: bytes, at: int) -> tuple[str, int]:
 
 
 def change_header(kind: bytes, oid: int) -> bytes:
-    """The beginning of an insert, an update or a delete. Rows follow, each behind `N`, `K` or `O`."""
+    """Make the beginning of an insert, an update or a delete. Rows follow, each behind `N`, `K` or `O`."""
     return _TAGGED.pack(kind, oid)
 
 
 def row(values: Sequence[bytes | None], form: bytes) -> bytes:
-    """A row whose values are text (`t`) or binary (`b`)."""
+    """Make a row whose values are text (`form` is `t`) or binary (`b`)."""
     pieces = [len(values).to_bytes(2, "big")]
     for value in values:
         if value is None:
@@ -226,16 +226,16 @@ def row(values: Sequence[bytes | None], form: bytes) -> bytes:
 
 
 def read_change(message: bytes) -> RowChange:
-    """An insert, an update or a delete, whose values are text."""
+    """Read an insert, an update or a delete, whose values are text."""
     kind, at = message[DATA_HEADER], DATA_HEADER + 5
-    oid = _four(message, DATA_HEADER + 1)
+    oid = _read_uint32(message, DATA_HEADER + 1)
     old: Values | None = None
     if message[at] != _NEW:
         old, at = _row(message, at + 1)
     return RowChange(kind, oid, old, None if kind == DELETE else _row(message, at + 1)[0])
 
 
-def _four(message: bytes, at: int) -> int:
+def _read_uint32(message: bytes, at: int) -> int:
     return message[at] << 24 | message[at + 1] << 16 | message[at + 2] << 8 | message[at + 3]
 
 
@@ -251,19 +251,19 @@ def _row(message: bytes, at: int) -> tuple[Values, int]:
         elif form == _UNCHANGED:
             values.append(UNCHANGED)
         else:
-            end = at + 4 + _four(message, at)
+            end = at + 4 + _read_uint32(message, at)
             values.append(message[at + 4 : end].decode())
             at = end
     return values, at
 
 
 def truncate(oids: Sequence[int]) -> bytes:
-    """A TRUNCATE of several tables."""
+    """Make a TRUNCATE of several tables."""
     return struct.pack(f"!cIB{len(oids)}I", b"T", len(oids), 0, *oids)
 
 
 def read_truncate(message: bytes) -> tuple[list[int], bool]:
-    """The tables, and whether their sequences begin again."""
-    count = _four(message, DATA_HEADER + 1)
-    oids = [_four(message, DATA_HEADER + 6 + 4 * place) for place in range(count)]
+    """Return the tables of a TRUNCATE, and whether their sequences restart."""
+    count = _read_uint32(message, DATA_HEADER + 1)
+    oids = [_read_uint32(message, DATA_HEADER + 6 + 4 * place) for place in range(count)]
     return oids, bool(message[DATA_HEADER + 5] & _RESTART_IDENTITY)

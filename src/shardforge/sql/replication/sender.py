@@ -28,7 +28,7 @@ KEEPALIVE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 0.1
 """The least time between two keepalives, and between two changes of the slot."""
 IDLE_SECONDS: Final = 5.0
-"""So often the slot follows the time while nothing is sent."""
+"""How often the slot's position is stored while nothing is sent, so that it follows the time."""
 
 Write = Callable[[list[bytes]], Awaitable[None]]
 
@@ -36,7 +36,7 @@ log = logging.getLogger("shardforge.replication")
 
 
 class Sender:
-    """A stream from a slot that the session has taken. Close it."""
+    """Streams the changes of a slot that the session has taken. The caller must close it."""
 
     def __init__(self, session: SessionState, slots: SessionSlots, slot: Slot, decoder: Decoder) -> None:
         self._slots, self._slot, self._decoder = slots, slot, decoder
@@ -48,12 +48,12 @@ class Sender:
         """Whether a whole transaction was written last, or nothing is left to be written."""
         self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
         self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
-        """A consumer that says nothing for so long has gone."""
+        """A consumer that is silent for this long counts as gone."""
         self._asked = Signal()
         self._writing = asyncio.Lock()
 
     def hear(self, message: bytes) -> None:
-        """Take a message of the consumer. Raises: 08P01."""
+        """Handle a message from the consumer. Raises: 08P01."""
         state = self._state
         self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
         if (status := pgoutput.read_status(message)) is not None:
@@ -63,9 +63,10 @@ class Sender:
                 self._asked.send()
 
     async def run(self, write: Write) -> None:
-        """Send until this is cancelled. `write` returns when the consumer can take more. Raises: what ends it."""
+        """Send until this is cancelled or an error ends the stream. `write` returns when the consumer can take more."""
         tasks = [
-            asyncio.create_task(work) for work in (preemptible(self._send(write)), self._attend(write), self._watch())
+            asyncio.create_task(work)
+            for work in (preemptible(self._send(write)), self._keep_alive(write), self._watch())
         ]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -79,7 +80,7 @@ class Sender:
             async with aclosing(decoder.messages()) as batches:
                 async for batch in batches:
                     if decoder.positions.spare_until > self._slot.spare_until:
-                        await self._store()  # restart_lsn is below a position before the consumer has that
+                        await self._store()  # store restart_lsn before the consumer gets positions that rely on it
                     async with self._writing:
                         # No keepalive can come before the batch any more.
                         self._state.sent = decoder.sent
@@ -89,8 +90,8 @@ class Sender:
             self._state.sent, self._is_between = decoder.sent, True
             await decoder.wait(KEEPALIVE_SECONDS / 2)
 
-    async def _attend(self, write: Write) -> None:
-        """Keepalives go out also during a long scan."""
+    async def _keep_alive(self, write: Write) -> None:
+        """Send keepalives. This has a task of its own, so that they also go out during a long scan."""
         while True:
             async with self._writing:
                 now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US

@@ -1,6 +1,6 @@
-"""A session's use of replication slots, and the controller's care for them.
+"""A session's use of replication slots, and the controller's upkeep of them.
 
-A slot's row names the session that has taken it last. Whether that session still has it is asked of its process, so a
+A slot's row names the session that took it last. That session's process is asked whether it still has the slot, so a
 slot is free as soon as its node is lost. If a silent node goes on sending, it stops at its next confirmation.
 """
 
@@ -34,12 +34,12 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 
 TICK_SECONDS: Final = 5.0
-"""How often the controller looks at the slots, and a session at a slot that it waits for."""
+"""How often the controller looks at the slots."""
 RETRY_SECONDS: Final = 0.1
 PATIENCE_SECONDS: Final = 1.0
-"""A consumer that has just left may still have its slot."""
+"""How long a session waits for a slot that is in use. A consumer that has just left may still have it."""
 GRACE_SECONDS: Final = 60
-"""While a disk is nearly full, a slot may be only so far behind."""
+"""How far a slot may be behind while a disk is nearly full."""
 
 log = logging.getLogger("shardforge.replication")
 
@@ -56,7 +56,7 @@ def _lost(slot: Slot) -> QueryError:
 
 
 class SessionSlots:
-    """The slots as one session uses them."""
+    """Creates, takes, moves and drops slots for one session. `Process.sending` records which ones it has."""
 
     def __init__(self, session: SessionState) -> None:
         self._session = session
@@ -64,7 +64,7 @@ class SessionSlots:
     async def create(self, name: str, plugin: str, *, temporary: bool) -> Timestamp:
         """Make a slot, and return its position. Raises: 42710, 53400, 0A000."""
         session, coordinator = self._session, self._session.coordinator
-        self._check()
+        self._require_rights()
         slots.check_name(name)
         if plugin != PLUGIN:
             raise unsupported(f'output plugin "{plugin}"', hint=f"There is only {PLUGIN}.")
@@ -81,7 +81,7 @@ class SessionSlots:
         had = name in session.sending
         try:
             await change_slot(coordinator, name, made)
-            position = await coordinator.oracle.next()  # whoever removes something later than this has seen the slot
+            position = await coordinator.oracle.next()  # garbage collection after this timestamp sees the slot
             await self._change(name, lambda slot: advanced(slot, position))
             had = had or temporary
         finally:
@@ -92,10 +92,10 @@ class SessionSlots:
     async def take(self, name: str) -> Slot:
         """Take a slot of this database, until `give_back`. Raises: 42704, 55006, 55000."""
         session = self._session
-        self._check()
+        self._require_rights()
 
         async def taken(slot: Slot | None) -> Slot:
-            slot = await self._free(name, slot)
+            slot = await self._require_free(name, slot)
             if slot.database != session.catalog.database.id:
                 raise QueryError(f'replication slot "{name}" was not created in this database', "55000")
             if slot.lost:
@@ -114,14 +114,14 @@ class SessionSlots:
         return slot
 
     def give_back(self, slot: Slot) -> None:
-        """Let others have a slot, unless it ends with this session."""
+        """Let other sessions take a slot. A temporary slot stays this session's until the session ends."""
         if slot.temporary:
             self._session.sending[slot.name].streams = False
         else:
             del self._session.sending[slot.name]
 
     async def confirm(self, name: str, confirmed: Timestamp, positions: Positions, decoded: Timestamp) -> Slot:
-        """Move a slot on, whose changes were counted up to `decoded`. It never goes back. Raises: 55006, 55000."""
+        """Move a slot forward to `confirmed`. Its changes were counted up to `decoded`. Raises: 55006, 55000."""
         kept, numbering = positions.restart(confirmed, decoded)
 
         def moved(slot: Slot) -> Slot:
@@ -136,7 +136,7 @@ class SessionSlots:
         await self._change(name, partial(replace, peeked=positions.numbering, spare_until=positions.spare_until))
 
     async def _change(self, name: str, change: Callable[[Slot], Slot]) -> Slot:
-        """Change a slot of this session. Raises: 55006 if it is another's by now, 55000."""
+        """Change a slot that this session has. Raises: 55006 if another session has taken it, 55000 if it is lost."""
 
         async def changed(slot: Slot | None) -> Slot:
             if slot is None or slot.user != self._session.process_id:
@@ -150,7 +150,10 @@ class SessionSlots:
         return slot
 
     async def advance(self, name: str, position: int) -> int:
-        """pg_replication_slot_advance: the position that the slot has afterwards. Raises: 55000 for one behind it."""
+        """Run pg_replication_slot_advance, and return the new position.
+
+        Raises: 55000 for one that the slot has passed.
+        """
         slot = await self.take(name)
         try:
             if position < slot.confirmed:
@@ -161,11 +164,11 @@ class SessionSlots:
             self.give_back(slot)
 
     async def drop(self, name: str, *, wait: bool = False) -> None:
-        """Raises: 42704, and 55006 for a slot that another session has, unless it is to `wait`."""
-        self._check()
+        """Drop a slot. Raises: 42704, and 55006 if another session has it, unless the caller wants to `wait`."""
+        self._require_rights()
 
         async def dropped(slot: Slot | None) -> None:
-            await self._free(name, slot)
+            await self._require_free(name, slot)
 
         await self._when_free(name, dropped, float("inf") if wait else PATIENCE_SECONDS)
         self._session.sending.pop(name, None)
@@ -176,7 +179,8 @@ class SessionSlots:
             change, Backoff(RETRY_SECONDS, RETRY_SECONDS), when=lambda error: error.sqlstate == "55006", seconds=seconds
         )
 
-    async def _free(self, name: str, slot: Slot | None) -> Slot:
+    async def _require_free(self, name: str, slot: Slot | None) -> Slot:
+        """Return the slot if it exists and no other session has it. Raises: 55006, 42704."""
         session = self._session
         own = slot is not None and slot.user == session.process_id
         if slot is not None and not own and await _is_used(session.instance, slot):
@@ -185,7 +189,8 @@ class SessionSlots:
             raise QueryError(f'replication slot "{name}" does not exist', "42704")
         return slot
 
-    def _check(self) -> None:
+    def _require_rights(self) -> None:
+        """Raise an error unless the user may use slots, and the node can write."""
         session = self._session
         if session.access is not None and not session.access.role.replication:
             raise QueryError("must be superuser or replication role to use replication slots", "42501")
@@ -194,7 +199,7 @@ class SessionSlots:
 
 
 async def keep_slots(instance: Instance) -> None:
-    """At the controller: warn of slots that fall behind, give them up, and drop those that nobody can use."""
+    """Run at the controller: warn of slots that fall behind, give them up, and drop those that nobody can use."""
     coordinator, warned = instance.store.coordinator, set[tuple[str, Timestamp]]()
     instance.slot_states = []
     while True:
@@ -211,8 +216,8 @@ async def keep_slots(instance: Instance) -> None:
                 log.warning('replication slot "%s" is %d s behind, and is given up at %d s', name, limit // 2, limit)
             warned = behind
             for slot in found:
-                if await _judged(instance, slot) != slot:
-                    left = await change_slot(coordinator, slot.name, partial(_judged, instance))
+                if await _after_review(instance, slot) != slot:
+                    left = await change_slot(coordinator, slot.name, partial(_after_review, instance))
                     if left is not None and left.lost:
                         log.warning('replication slot "%s" is given up because %s', left.name, left.lost)
         except DatabaseError as error:
@@ -223,8 +228,8 @@ def _age(instance: Instance, slot: Slot) -> float:
     return instance.store.coordinator.oracle.age_us(slot.kept) / 1e6
 
 
-async def _judged(instance: Instance, slot: Slot | None) -> Slot | None:
-    """What is to become of a slot."""
+async def _after_review(instance: Instance, slot: Slot | None) -> Slot | None:
+    """Return the slot as it should be now: unchanged, marked as lost, or None if it is to be dropped."""
     if slot is None or (slot.temporary and not await _is_used(instance, slot)):
         return None
     if instance.catalog.snapshot_of(slot.database) is None:

@@ -26,7 +26,7 @@ from shardforge.sql.types.registry import output_function, send_function
 Row: TypeAlias = tuple[Any, ...]
 
 OPAQUE: Final = b"?"
-"""Begins what stands for a key that is not computed. Any other update of the transaction may take that key."""
+"""The prefix of a stand-in for a unique key that is not computed. Any other update may take such a key."""
 
 
 class Format(NamedTuple):
@@ -38,10 +38,10 @@ class Format(NamedTuple):
 
 
 class SentTable:
-    """One table's rows as messages."""
+    """Makes the messages for the rows of one published table."""
 
     def __init__(self, catalog: CatalogSnapshot, table: Table, by: Sequence[Published], form: Format) -> None:
-        """`by`: the publications that have the table. Raises: 0A000 if their column lists differ."""
+        """`by` lists the publications that have the table. Raises: 0A000 if their column lists differ."""
         shown = next((one.shown for one in by if one.shown is not table), table)
         by = [one for one in by if one.shown is shown]
         columns = sent_columns(shown, by[0].listed)
@@ -84,25 +84,25 @@ class SentTable:
         self.description = pgoutput.relation(relation, lambda text: encode(text, form.settings.client_encoding))
 
     def passes(self, action: str, row: Row | None) -> bool:
-        """Whether a row is there and passes the row filters."""
+        """Whether there is a row, and it passes the row filters of this action."""
         filters = self._filters.get(action)
         return row is not None and (filters is None or any(passes(row, self._context) for passes in filters))
 
     def key_of(self, stored: bytes) -> bytes:
-        """The key of a stored row."""
+        """Return the key of a stored row."""
         return self._row_key(self.decode(stored))
 
     def unique_keys(self, row: Row) -> set[bytes]:
-        """The row's keys in the unique indexes, but for the primary one."""
+        """Return the row's keys in the unique indexes other than the primary key."""
         keys = {entry.key for index in self._computed for entry in index.entries(row, self._context) if entry.unique}
         return keys | {OPAQUE + repr([places, *[row[at] for at in places]]).encode() for places in self._opaque}
 
     def insert(self, row: Row) -> bytes:
-        """The message for a new row."""
+        """Make the message for a new row."""
         return pgoutput.change_header(b"I", self.oid) + b"N" + pgoutput.row(self._values(row), self._form)
 
     def update(self, old: Row, new: Row) -> bytes:
-        """The message for a changed row. It has the old identity if that is the whole row, or has changed."""
+        """Make the message for a changed row. It has the old identity if that is the whole row, or has changed."""
         moved = self._full or any(
             key and old[at] != new[at] for key, (at, _) in zip(self._keys, self._fields, strict=True)
         )
@@ -110,7 +110,7 @@ class SentTable:
         return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(self._values(new), self._form)
 
     def delete(self, row: Row) -> bytes:
-        """The message for a row that has gone."""
+        """Make the message for a deleted row."""
         return pgoutput.change_header(b"D", self.oid) + self._identity(row)
 
     def _values(self, row: Row) -> list[bytes | None]:

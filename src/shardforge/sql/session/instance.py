@@ -192,7 +192,7 @@ class Instance:
                     waiter.set_result(None)
 
     async def session_ended(self, seconds: float) -> None:
-        """Return when some session has ended, or after so long."""
+        """Wait until some session has ended, but no longer than `seconds`."""
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ends_awaited.append(ended)
         await asyncio.wait({ended}, timeout=seconds)

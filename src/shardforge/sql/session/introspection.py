@@ -45,13 +45,13 @@ from shardforge.sql.virtual.few_relations import FewRelations
 
 
 def _hidden(other: Activity) -> Activity:
-    """A session of another role."""
+    """Return what a user may see of a session that it has no right to watch."""
     name, query = other.application_name, "<insufficient privilege>"
     return Activity(other.pid, other.database, other.user, name, None, None, None, query, None, None, None, None)
 
 
 class Introspection:
-    """The `VirtualContext` of one session."""
+    """The `VirtualContext` of one session, from which the tables of `sql.virtual` make their rows."""
 
     def __init__(self, session: SessionState, large_objects: LargeObjects) -> None:
         self.session = session
@@ -65,14 +65,14 @@ class Introspection:
         self.wanted: tuple[str, frozenset[Any]] | None = None
 
     def only(self, relations: Iterable[int], column: str, values: frozenset[Any]) -> Introspection:
-        """See `VirtualContext`."""
+        """Return a context that shows only these relations, for a query that wants `values` in `column`."""
         found = copy(self)
         found._snapshot, found.wanted = FewRelations(self.snapshot, relations), (column, values)
         return found
 
     @property
     def snapshot(self) -> CatalogSnapshot:
-        """The catalog that the statement is bound to: one for all rows, though others run between two of them."""
+        """The catalog that the statement is bound to. It stays the same even if others commit DDL between rows."""
         if self._snapshot is None:
             self._snapshot = self.session.catalog
         return self._snapshot
@@ -84,12 +84,12 @@ class Introspection:
 
     @property
     def search_path(self) -> tuple[str, ...]:
-        """Where names are looked up."""
+        """The schemas in which names are looked up."""
         return self.session.search_path
 
     @property
     def access(self) -> Access | None:
-        """The limits of the user."""
+        """The rights of the user, or None if nothing limits the user."""
         return self.session.access
 
     @property
@@ -98,7 +98,7 @@ class Introspection:
         return self.session.statement_us - UNIX_EPOCH_TO_2000_US
 
     def activity(self) -> Iterator[Activity]:
-        """Every session of the cluster."""
+        """Yield every session of the cluster, with details only where the user may watch it."""
         processes = wait_here(DOING.ask_all(self.session.instance, self.session.process_id))
         waits: dict[int | None, str] = {txn: kind for doing in processes for txn, kind in doing.waits.items()}
         for doing in processes:
@@ -107,7 +107,7 @@ class Introspection:
                 yield other._replace(awaited_lock=waits.get(txn)) if watched else _hidden(other)
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
-        """How far long statements are, of sessions that the user may watch."""
+        """Yield the progress of COPY and of index builds, for the sessions that the user may watch."""
         for process in wait_here(PROGRESSING.ask_all(self.session.instance, None)):
             found: list[tuple[int, str, Progress]] = [*process.copies, *process.builds]
             yield from ((pid, progress) for pid, user, progress in found if self.session.may_watch(user))
@@ -117,15 +117,15 @@ class Introspection:
         return wait_here(all_slots(self.session.coordinator))
 
     def age_us(self, timestamp: int) -> int:
-        """How old a timestamp is."""
+        """Return the age of a timestamp, in microseconds."""
         return self.session.coordinator.oracle.age_us(timestamp)
 
     def sending(self) -> list[Sending]:
-        """The slots that sessions have."""
+        """Return the replication slots that sessions are using, in all processes."""
         return [one for process in wait_here(SENDING.ask_all(self.session.instance, None)) for one in process]
 
     def receiving(self) -> list[Receiving]:
-        """The workers of subscriptions."""
+        """Return the workers of subscriptions, in all processes."""
         return [one for process in wait_here(RECEIVING.ask_all(self.session.instance, None)) for one in process]
 
     def applied(self, subscription: int) -> Applied:
@@ -133,7 +133,7 @@ class Introspection:
         return decode_applied(wait_here(self.session.coordinator.read_latest(applied_key(subscription))))
 
     def subscribed(self, subscription: int) -> dict[int, int | None]:
-        """Where each table of a subscription was copied."""
+        """Return, for each table of a subscription, the source's position at which it was copied."""
         return wait_here(subscribed_tables(self.session.coordinator, subscription))
 
     @property
@@ -147,15 +147,15 @@ class Introspection:
         return self._lock_view
 
     def table_locks(self) -> Iterable[tuple[int, int, int, bool]]:
-        """(pid, table oid, mode, granted) of every table lock and waiter."""
+        """Return (pid, table oid, mode, granted) for every table lock that is held or awaited."""
         return self._locks().tables()
 
     def row_locks(self) -> Iterator[RowLock]:
-        """Every row lock and waiter."""
+        """Return every row lock that is held or awaited."""
         return self._locks().rows(self.snapshot)
 
     def advisory_locks(self) -> Iterator[AdvisoryLock]:
-        """Every advisory lock and waiter."""
+        """Return every advisory lock that is held or awaited."""
         return self._locks().advisory()
 
     @property
@@ -164,13 +164,13 @@ class Introspection:
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
     def _counters(self) -> list[Counters]:
-        """The counters of all processes, which are asked once for a statement."""
+        """Return the counters of all processes. They are fetched once for a statement."""
         if not self._all_counters:
             self._all_counters += wait_here(COUNTERS.ask_all(self.session.instance, None))
         return self._all_counters
 
     def _counts(self, *oids: int) -> list[int]:
-        """The counters of tables or indexes, added up over them and over all nodes; see `Counts.values`."""
+        """Add up the counters of these tables or indexes over all processes, in the order of `Counts.values`."""
         found = [one.relations[oid] for one in self._counters() for oid in oids if oid in one.relations]
         return [sum(column) for column in zip(Counts().values(), *found, strict=True)]
 
@@ -214,7 +214,7 @@ class Introspection:
         return scans, rows_read
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
-        """Where these sequences are."""
+        """Return the present positions of these sequences."""
         positions = self._positions
 
         async def read() -> None:
@@ -241,7 +241,7 @@ class Introspection:
         return self._large_objects or []
 
     def prepared_statements(self) -> Iterator[tuple[str, str, int, tuple[int, ...], tuple[int, ...] | None, bool]]:
-        """(name, text, prepare time, parameter type oids, result type oids, made by SQL) of the named ones."""
+        """Yield (name, text, time, parameter types, result types, made by SQL) for each named prepared statement."""
         for name, prepared in self.session.prepared.items():
             if name:
                 yield (
@@ -254,7 +254,7 @@ class Introspection:
                 )
 
     def cursors(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
-        """(name, text, holdable, binary, scrollable, creation time)."""
+        """Yield (name, text, holdable, binary, scrollable, creation time) for each open cursor."""
         for cursor in self.session.cursors.values():
             yield (
                 cursor.name,

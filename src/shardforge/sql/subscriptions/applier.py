@@ -1,4 +1,4 @@
-"""Applies a subscription's stream. Several transactions of the source share one commit here, and none is ever divided.
+"""Applies a subscription's stream. Several transactions of the source share one commit here, and none is split.
 
 Gathered changes cannot tell which of them has failed. After an error the worker therefore asks for the same
 transactions again, and applies them *carefully*: each change alone, and each transaction with a commit of its own.
@@ -24,11 +24,11 @@ from shardforge.sql.subscriptions.targets import Target, truncate
 
 GATHERED_CHANGES: Final = 5000
 GATHERED_BYTES: Final = 4 << 20
-"""So much is gathered at most. A commit follows at the next end of a transaction."""
+"""At most this many bytes, or `GATHERED_CHANGES`, are gathered. A commit follows when the transaction ends."""
 OPEN_SECONDS: Final = 0.25
-"""A commit also follows when the first of its transactions came so long ago."""
+"""A commit also follows once its first transaction is this old."""
 PAUSE_SECONDS: Final = 0.02
-"""After a commit that the stream has not forced, so that a busy source does not cost a commit for each of its own."""
+"""The pause after committing because the stream was empty, so that the next commit gets more transactions."""
 STATUS_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 60.0
 _UNSENT: Final = (
@@ -40,7 +40,7 @@ log = logging.getLogger("shardforge.replication")
 
 
 class Applier:
-    """One connection's stream, from the stored position on."""
+    """Applies the stream of one connection, from the stored position on."""
 
     def __init__(
         self,
@@ -50,11 +50,14 @@ class Applier:
         copied: Mapping[int, int | None],
         careful_until: int,
     ) -> None:
-        """`copied`: where each table of the subscription was copied."""
+        """`copied` has the source's position at which each table was copied.
+
+        The transactions up to the position `careful_until` are applied carefully.
+        """
         self.transaction = 0
         """The position of the commit of the last transaction that has begun."""
         self.failed_at = ""
-        """The table and the key of a change that has failed alone."""
+        """The table and the key of a change that has failed when it was applied alone."""
         self._session, self._subscription, self._source, self._copied = session, subscription, source, copied
         self._careful_until = careful_until
         self._clock = session.instance.clock
@@ -67,7 +70,7 @@ class Applier:
         self._catalog = session.catalog
         self._inside = False
         """Whether a transaction of the source has begun and not ended."""
-        self._ended = 0, 0
+        self._last_end = 0, 0
         """The position and the time of the last end of a transaction."""
         self._opened_ns = self._changes = self._bytes = 0
         self._flushed = False
@@ -91,27 +94,27 @@ class Applier:
                 elif not self._gather(message):
                     await self._take(message)
             if messages:
-                self._heard(messages[-1])
+                self._note_received(messages[-1])
             else:
                 await self._commit()
                 await self._clock.sleep(PAUSE_SECONDS)
 
     def report(self, *, answer: bool = False) -> None:
-        """Tell the source how far all is durable here. It takes a consumer that is silent for lost."""
+        """Tell the source up to which position everything is durable here. It drops a consumer that stays silent."""
         state = self._state
         self._source.upstream.send(pgoutput.status(state.received, state.applied, self._now_us(), answer=answer))
 
     def _now_us(self) -> int:
         return self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
 
-    def _heard(self, message: bytes) -> None:
+    def _note_received(self, message: bytes) -> None:
         state, alive = self._state, message[0] == pgoutput.KEEPALIVE
         position, state.sent_us = (pgoutput.read_keepalive if alive else pgoutput.read_data_header)(message)
         state.received, state.received_us = max(state.received, position), self._now_us()
         state.at_rest = alive and not self._opened_ns
 
     async def _keepalive(self, message: bytes) -> None:
-        """Between transactions, all up to its position is applied once those before it are."""
+        """Handle a keepalive. If no transaction is open here, everything up to its position counts as applied."""
         position, sent_us = pgoutput.read_keepalive(message)
         if self._opened_ns:
             return
@@ -126,7 +129,7 @@ class Applier:
     # ---- messages --------------------------------------------------------------------------------
 
     def _gather(self, message: bytes) -> bool:
-        """Keep a change of a row, if that needs no waiting."""
+        """Gather a change of a row, if that needs no waiting. Return False if the message needs `_take`."""
         if message[pgoutput.DATA_HEADER] not in pgoutput.OF_ROWS or self.transaction <= self._careful_until:
             return False
         if self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES:
@@ -139,6 +142,7 @@ class Applier:
         return target is None or (not target.fires and target.gather(change))
 
     async def _take(self, message: bytes) -> None:
+        """Handle a message that could not be gathered."""
         kind = message[pgoutput.DATA_HEADER]
         if kind == pgoutput.BEGIN:
             await self._pause_before(pgoutput.read_begin(message))
@@ -146,15 +150,15 @@ class Applier:
             if not self._opened_ns:
                 await self._begin()
         elif kind == pgoutput.COMMIT:
-            self._ended, self._inside = pgoutput.read_commit(message), False
+            self._last_end, self._inside = pgoutput.read_commit(message), False
             old = self._clock.monotonic_ns() - self._opened_ns > OPEN_SECONDS * 1e9
             if old or self._flushed or self.transaction <= self._careful_until:
-                self._heard(message)
+                self._note_received(message)
                 await self._commit()
         elif kind in pgoutput.OF_ROWS:
             await self._flush()
             if not self._gather(message):
-                await self._alone(pgoutput.read_change(message))
+                await self._apply_alone(pgoutput.read_change(message))
         elif kind == pgoutput.RELATION:
             relation = pgoutput.read_relation(message)
             if self._relations.get(relation.oid) != relation:
@@ -165,24 +169,24 @@ class Applier:
             await self._truncate(*pgoutput.read_truncate(message))
 
     def _target(self, oid: int) -> Target | None:
-        """The table for a change; None if the change is in the table's copy, or is not wanted."""
+        """Return the table to apply a change to, or None if its first copy has the change or it is not wanted."""
         if self.transaction == self._subscription.skip:
             return None
         target = self._targets.get(oid)
         if target is None:
             relation = self._relations[oid]
             table = local_table(self._session.catalog, relation.schema, relation.name)
-            if not self._is_news(table):  # the table need not have the columns of before its copy
+            if not self._needs_transaction(table):  # the table need not have the columns of before its copy
                 return None
             skips = (relation.schema, relation.name) in self._without_deletes
             target = self._targets[oid] = Target(self._session, relation, table, skips_conflicts=skips)
         return target
 
-    def _is_news(self, table: Table) -> bool:
+    def _needs_transaction(self, table: Table) -> bool:
         """Whether a table is subscribed, and its copy lacks this transaction. It then lacks all later ones too."""
         return table.id in self._copied and self.transaction >= (self._copied[table.id] or 0)
 
-    async def _alone(self, change: pgoutput.RowChange) -> None:
+    async def _apply_alone(self, change: pgoutput.RowChange) -> None:
         target = self._target(change.relation)
         if target is not None:
             try:
@@ -201,7 +205,7 @@ class Applier:
     # ---- transactions ----------------------------------------------------------------------------
 
     async def _pause_before(self, commit: int) -> None:
-        """Wait while a client holds this transaction back. Those before it are committed first."""
+        """Wait while a client holds this transaction back. The transactions before it are committed first."""
         attempts = self._session.instance.attempts[self._subscription.id]
         while commit >= attempts.pause_at and self._clock.monotonic_ns() < attempts.pause_ends_ns:
             if self._opened_ns:
@@ -238,10 +242,10 @@ class Applier:
 
     async def _commit(self) -> None:
         await self._flush()
-        state, applied = self._state, positions.Applied(max(self._ended[0], self._stored.position))
+        state, applied = self._state, positions.Applied(max(self._last_end[0], self._stored.position))
         self._session.transaction().put(self._key, positions.encode(applied))
         await self._session.commit(midway=True)
         self._session.state = "idle"
         self._stored, self._opened_ns, self._flushed = applied, 0, False
-        state.applied, state.applied_us = max(state.applied, applied.position), self._ended[1] or state.applied_us
+        state.applied, state.applied_us = max(state.applied, applied.position), self._last_end[1] or state.applied_us
         self.report()

@@ -47,8 +47,8 @@ class Snapshot:
 
     @classmethod
     async def take(cls, exporter: Source, slot: str, readers: list[Source], names: list[Name]) -> Snapshot:
-        """Let the readers read as of now. The exporter stays outside, and so sees what DDL does later."""
-        # Where the snapshot has no catalog of its own, definitions that are the same before and after it will do.
+        """Have the readers read as of now. The exporter stays outside the snapshot, and so sees later DDL."""
+        # If the snapshot has no catalog of its own, it is enough that the definitions are equal before and after it.
         earlier = None if await exporter.has_past_catalogs() else await exporter.definitions(names)
         position, exported = await exporter.export(slot)
         for reader in readers:
@@ -63,7 +63,7 @@ class Snapshot:
 
 
 class FirstCopy:
-    """One round."""
+    """One round of copying, in which all tables are read as of one snapshot."""
 
     _snapshot: Snapshot
 
@@ -74,7 +74,7 @@ class FirstCopy:
         self._copying = instance.receiving[subscription.id].copying
 
     async def run(self, tables: dict[Name, Table]) -> None:
-        """Copy these tables, or some of them. Raises: the first error of any."""
+        """Copy these tables, or some of them if the snapshot becomes outdated. Raises the first error of any table."""
         connect, waiting = partial(Source.connect, self._instance, self._subscription), list(tables.items())
         with ExitStack() as open_ones:
             exporter = open_ones.enter_context(closing(await connect()))
@@ -88,7 +88,10 @@ class FirstCopy:
                 await cancel_all(tasks)
 
     async def _copy_some(self, reader: Source, waiting: list[tuple[Name, Table]]) -> None:
-        """A lock at the source ends with its table's copy. DDL that has waited for it may hold up the other reader."""
+        """Copy waiting tables with one reader, until none is left.
+
+        Each lock at the source is released after its table, because DDL that waits for it may hold up the other reader.
+        """
         while waiting:
             (name, table), session = waiting.pop(0), self._new_session()
             self._copying.append(table.id)
@@ -137,13 +140,16 @@ class FirstCopy:
         await copy.finish()
 
     async def _copy_count(self, session: Session, reader: Source, name: Name, copied: Copied) -> None:
-        """Rows without columns. COPY cannot be told to fill none, so that those of this table get their defaults."""
+        """Copy rows of which no column is sent. COPY cannot name an empty list of columns, so INSERT makes them."""
         [[count]] = await self._read(reader, name, f"SELECT count(*) {copied.clauses}")
         text = f"INSERT INTO {quote_qualified(*name)} SELECT FROM generate_series(1, {int(count or 0)})"
         await session.fetch_all(await _run(session, text))
 
     async def _read(self, reader: Source, name: Name, query: str) -> list[list[str | None]]:
-        """Begin a query. It has found its tables and locked them when the source answers, and needs only SELECT."""
+        """Begin a query at the source, and raise 40001 if the table has changed since the snapshot.
+
+        When the source answers, the query has found and locked its tables. That needs only the right to SELECT.
+        """
         rows = await reader.upstream.rows(query)
         if await self._snapshot.is_outdated(name):
             raise serialization_failure("The table has changed at the source.", cause="DDL")

@@ -1,4 +1,4 @@
-"""The indexes that can find a row which the source names by all its values."""
+"""Chooses the indexes that can find a row which the source names by all its values."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Term(NamedTuple):
     text: str
     type_oid: int
     place: int | None
-    """Where the column stands among those that are sent."""
+    """The column's place among those that are sent, or None for an expression."""
 
 
 class Lookup(NamedTuple):
@@ -30,22 +30,22 @@ class Lookup(NamedTuple):
 
     @property
     def is_computed(self) -> bool:
-        """Whether a query has to tell a row's terms, or that the row is in the index."""
+        """Whether a query is needed to compute a row's terms, or to test the index's predicate."""
         return bool(self.predicate) or any(term.place is None for term in self.terms)
 
 
 def key_places(table: Table, sent: Sequence[int]) -> list[int]:
-    """Where the columns of a key stand among those that are sent, by their attnums; nowhere if no key has them all."""
+    """Return the places in `sent` of the columns of a unique key, or none if no key is sent whole."""
     usable = {column.id for column in table.columns if column.not_null}.intersection(sent)
     for index in filter(None, (identity_index(table), *table.indexes)):
         wanted = {part.column_id for part in index.columns}
-        if (index.unique or index.primary) and index.predicate is None and _finds(index) and wanted <= usable:
+        if (index.unique or index.primary) and index.predicate is None and _can_find_rows(index) and wanted <= usable:
             return [place for place, attnum in enumerate(sent) if attnum in wanted]
     return []
 
 
 def lookups(reader: Reader, table: Table, sent: Sequence[int]) -> list[Lookup]:
-    """The unique ones come first, and then those that need no query."""
+    """Return the usable indexes of a table. The unique ones come first, and then those that need no query."""
     return sorted(_lookups(Definitions(reader), table, sent), key=lambda one: (not one.is_unique, one.is_computed))
 
 
@@ -54,7 +54,7 @@ def _lookups(shown: Definitions, table: Table, sent: Sequence[int]) -> Iterator[
         return set(columns_of(bind_stored(table, expression))) <= set(sent)
 
     types = {column.id: column.type_oid for column in table.columns}
-    for index in filter(_finds, table.indexes):
+    for index in filter(_can_find_rows, table.indexes):
         terms = []
         for part in index.columns:
             if part.expression is None and part.column_id in sent:
@@ -68,5 +68,5 @@ def _lookups(shown: Definitions, table: Table, sent: Sequence[int]) -> Iterator[
             yield Lookup(terms, predicate, index.admits_once and len(terms) == len(index.columns))
 
 
-def _finds(index: Index) -> bool:
+def _can_find_rows(index: Index) -> bool:
     return index.state == "public" and index.method in ("btree", "hash")

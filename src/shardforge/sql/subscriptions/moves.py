@@ -1,4 +1,4 @@
-"""What the subscription of `shardforge migrate` does besides, because no command runs for most of a move."""
+"""The extra work of the subscription that `shardforge migrate` makes. No command is running during most of a move."""
 
 from __future__ import annotations
 
@@ -25,14 +25,17 @@ log = logging.getLogger("shardforge.replication")
 
 
 async def tables_without_deletes(source: Source, subscription: Subscription) -> set[Name]:
-    """A new row of these tables may meet one that the source has deleted. The switch copies such a table again."""
+    """Return the tables of a move for which only inserts are published.
+
+    A new row there may meet one that the source has deleted. The switch copies such a table again.
+    """
     query = f"SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = '{INSERTS}'"
     rows = await source.upstream.rows(query) if subscription.name == MOVE else []
     return {(str(schema), str(name)) for schema, name in rows}
 
 
 async def limit_comparison(instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> None:
-    """Give the last comparison up before the changes since then fill a disk."""
+    """Drop the slot of the last comparison before the log that it keeps fills the source's disk."""
     slot, kept = comparison_slot(subscription.slot or ""), "pg_current_wal_lsn() - restart_lsn"
     too_old = f"""SELECT slot_name FROM pg_replication_slots WHERE slot_name = {quote_literal(slot)} AND CASE
         WHEN {kept} > {LOG_BYTES_MAX} THEN {kept} > {LOG_SHARE_MAX} * pg_database_size(current_database())

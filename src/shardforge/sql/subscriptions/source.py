@@ -1,4 +1,4 @@
-"""What a subscription asks of its source. The queries suit PostgreSQL 13 and later."""
+"""The questions and commands that a subscription sends to its source. They suit PostgreSQL 13 and later."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _SETTINGS: Final = (
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;"
     " SET search_path = ''"
 )
-"""Values are written so that they mean the same here."""
+"""With these settings, the source writes values so that they mean the same here."""
 _WITH_FILTERS: Final = 150000
 _WITH_GENERATED: Final = 180000
 _DEFINITIONS: Final = """
@@ -47,7 +47,7 @@ class Copied(NamedTuple):
 
 
 def local_table(catalog: CatalogSnapshot, schema: str, name: str) -> Table:
-    """The table that gets the rows of a published one. Raises: 42P01, 42809."""
+    """Return the table here that gets the rows of a published one. Raises: 42P01, 42809."""
     found = catalog.schema_by_name(schema) and catalog.relation(schema, name)
     if found is None:
         raise QueryError(f'relation "{schema}.{name}" does not exist', "42P01")
@@ -57,7 +57,7 @@ def local_table(catalog: CatalogSnapshot, schema: str, name: str) -> Table:
 
 
 def check_columns(catalog: CatalogSnapshot, table: Table, sent: Sequence[str]) -> None:
-    """Raises: 55000 unless a table has all the columns that the source sends."""
+    """Raise 55000 unless the table has all the columns that the source sends."""
     own = {column.name for column in table.columns if not column.dropped}
     if missing := ", ".join(f'"{name}"' for name in sent if name not in own):
         name = ".".join(catalog.qualified_name(table))
@@ -66,7 +66,7 @@ def check_columns(catalog: CatalogSnapshot, table: Table, sent: Sequence[str]) -
 
 
 class Source:
-    """A replication connection to the source. Close it."""
+    """A replication connection to the source. The caller must close it."""
 
     def __init__(self, upstream: Upstream, subscription: Subscription) -> None:
         self.upstream = upstream
@@ -75,7 +75,7 @@ class Source:
 
     @classmethod
     async def connect(cls, instance: Instance, subscription: Subscription) -> Source:
-        """Raises: 08006."""
+        """Connect to a subscription's source. Raises: 08006."""
         assert instance.upstreams is not None, "a node that writes has them"
         upstream = await instance.upstreams.connect(subscription.connection, subscription.name)
         try:
@@ -90,19 +90,19 @@ class Source:
         self.upstream.close()
 
     async def missing_publications(self) -> list[str]:
-        """The subscription's publications that the source does not have."""
+        """Return the subscription's publications that the source does not have."""
         rows = await self.upstream.rows(f"SELECT pubname FROM pg_publication WHERE pubname IN ({self._publications})")
         return [name for name in self._subscription.publications if [name] not in rows]
 
     async def tables(self) -> list[Name]:
-        """The schemas and names of the published tables."""
+        """Return the schemas and names of the published tables."""
         rows = await self.upstream.rows(
             f"SELECT DISTINCT schemaname, tablename FROM pg_publication_tables WHERE pubname IN ({self._publications})"
         )
         return sorted((str(schema), str(name)) for schema, name in rows)
 
     async def definitions(self, names: Collection[Name]) -> dict[Name, Definition]:
-        """What the catalog says of the tables with these names, as far as they exist. It takes no locks."""
+        """Return the definitions of the tables with these names, as far as they exist. This takes no locks."""
         listed = ", ".join(f"({quote_literal(schema)}, {quote_literal(name)})" for schema, name in names)
         found: dict[Name, Definition] = {}
         for schema, name, *facts in await self.upstream.rows(_DEFINITIONS.format(names=listed)):
@@ -110,11 +110,14 @@ class Source:
         return found
 
     async def has_past_catalogs(self) -> bool:
-        """Whether a transaction reads the catalog as of its snapshot, as in PostgreSQL. A cluster shows the newest."""
+        """Whether the source's transactions see the catalog of their snapshot. ShardForge's see the newest."""
         return "ShardForge" not in str(await self.upstream.rows("SHOW server_version"))
 
     async def copied(self, schema: str, name: str, left_out: Sequence[str]) -> Copied:
-        """How a table is copied, without some of its columns. Raises: 55000 if it is not published any more."""
+        """Return what to copy of a table, without the columns `left_out`.
+
+        Raises: 55000 if it is no longer published.
+        """
         version = self.upstream.version
         wanted = "" if version >= _WITH_GENERATED else " AND attgenerated = ''"
         wanted += " AND attname = ANY (attnames)" if version >= _WITH_FILTERS else ""
@@ -141,7 +144,7 @@ class Source:
         await self.upstream.rows(f"CREATE_REPLICATION_SLOT {_quoted(name)} LOGICAL pgoutput NOEXPORT_SNAPSHOT")
 
     async def drop_slot(self, name: str) -> bool:
-        """Drop a slot once its worker has gone. False: there is none."""
+        """Drop a slot once its worker has gone. Return False if there is no such slot."""
         try:
             await self.upstream.rows(f"DROP_REPLICATION_SLOT {_quoted(name)} WAIT")
         except DatabaseError as error:
@@ -151,7 +154,10 @@ class Source:
         return True
 
     async def export(self, slot: str) -> tuple[int, str]:
-        """A position, and a snapshot that has the commits before it. It lasts until the next command."""
+        """Return a position, and a snapshot that has the commits before it.
+
+        The snapshot lasts until the next command.
+        """
         [row] = await self.upstream.rows(f"CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")
         return lsn_of(str(row[1])), str(row[2])
 
@@ -163,7 +169,7 @@ class Source:
         )
 
     async def unlock(self) -> None:
-        """Let go of the tables that were read since `adopt`, and keep the snapshot."""
+        """Release the locks of the tables that were read since `adopt`, and keep the snapshot."""
         await self.upstream.rows("ROLLBACK TO unlocked")
 
     async def start(self, position: int) -> None:
@@ -176,5 +182,5 @@ class Source:
 
 
 def _quoted(name: str) -> str:
-    """Replication commands have key words of their own."""
+    """Quote a name always, because replication commands have key words of their own."""
     return '"' + name.replace('"', '""') + '"'

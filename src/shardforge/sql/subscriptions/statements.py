@@ -33,7 +33,8 @@ _AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_ph
 _POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 
 
-async def _begun(session: SessionState, prepared: Prepared) -> Ddl:
+async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
+    """Refuse a read-only transaction, catch up with the catalog, and begin the DDL statement."""
     if session.read_only:
         raise read_only.refusal(
             read_only.command_name(prepared.node), "" if session.stale is None else session.stale.hint
@@ -42,8 +43,8 @@ async def _begun(session: SessionState, prepared: Prepared) -> Ddl:
     return Ddl(begin_ddl(session), prepared.text)
 
 
-def _alone(session: SessionState, statement: str) -> None:
-    """What a statement does at the source cannot be rolled back."""
+def _refuse_in_block(session: SessionState, statement: str) -> None:
+    """Raise 25001 inside a block or a routine, because what the statement does at the source cannot be rolled back."""
     if session.in_block or session.routines.running:
         raise TransactionError(f"{statement} cannot run inside a transaction block", "25001")
 
@@ -58,14 +59,14 @@ async def _with_connection(session: SessionState, found: Subscription, connectio
 
 
 def _check_newer(options: Options) -> None:
-    """Raises: 0A000 if an option of PostgreSQL 16 to 18 asks for something else than every subscription does here."""
+    """Raise 0A000 if an option of PostgreSQL 16 to 18 asks for other behaviour than subscriptions have here."""
     if options.text("origin", "any").lower() != "any":
         raise unsupported("a subscription with an origin other than any")
     if options.flag("failover", default=False):
         raise unsupported("a subscription with failover")
     if not options.flag("run_as_owner", default=True):
         raise unsupported("a subscription with run_as_owner = false")
-    options.flag("password_required", default=True)  # it never binds a superuser, and nobody else subscribes
+    options.flag("password_required", default=True)  # only checked: it exempts superusers, and only they subscribe
 
 
 def _with_options(found: Subscription, options: Options) -> Subscription:
@@ -94,7 +95,7 @@ def _publications(node: Node) -> tuple[str, ...]:
 
 
 async def create(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """CREATE SUBSCRIPTION."""
+    """Run CREATE SUBSCRIPTION, which also makes the slot at the source."""
     name, options = node["subname"], _options(node, *_LASTING, *_AT_CREATION)
     connects = options.flag("connect", default=True)
     enabled, creates, copies = (options.flag(one, default=connects) for one in ("enabled", "create_slot", "copy_data"))
@@ -107,10 +108,10 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
     if options.flag("two_phase", default=False):
         raise unsupported("a subscription with two_phase")
     if creates:
-        _alone(session, "CREATE SUBSCRIPTION ... WITH (create_slot = true)")
+        _refuse_in_block(session, "CREATE SUBSCRIPTION ... WITH (create_slot = true)")
     if session.access is not None:
         raise QueryError("must be superuser to create subscriptions", "42501")
-    ddl = await _begun(session, prepared)
+    ddl = await _begin_ddl(session, prepared)
     if ddl.catalog.objects.named(Subscription, 0, name) is not None:
         raise QueryError(f'subscription "{name}" already exists', "42710")
     made = await _with_connection(
@@ -130,7 +131,7 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
 
 
 async def _subscribe_tables(session: SessionState, found: Subscription, source: Source, *, copies: bool) -> None:
-    """Let the subscription have the tables that the source publishes now, and no others."""
+    """Make the subscription's tables exactly those that the source publishes now."""
     for name in await source.missing_publications():
         session.notice("WARNING", "42704", f'publication "{name}" does not exist on the publisher')
     wanted = {local_table(session.catalog, *name).id for name in await source.tables()}
@@ -141,8 +142,8 @@ async def _subscribe_tables(session: SessionState, found: Subscription, source: 
 
 
 async def alter(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """ALTER SUBSCRIPTION. The worker begins again with the new definition."""
-    ddl = await _begun(session, prepared)
+    """Run ALTER SUBSCRIPTION. The worker then restarts with the new definition."""
+    ddl = await _begin_ddl(session, prepared)
     found = await altered_object(ddl, [node["subname"]], Subscription)
     if session.access is not None:
         raise QueryError(f"must be superuser to alter subscription {found.name}", "42501")
@@ -158,7 +159,7 @@ async def alter(session: SessionState, node: Node, prepared: Prepared, params: S
         case "CONNECTION":
             changed = await _with_connection(session, found, node.get("conninfo", ""))
         case "SKIP":
-            changed = replace(found, skip=await _skipped(session, found, _options(node, "lsn").text("lsn")))
+            changed = replace(found, skip=await _position_to_skip(session, found, _options(node, "lsn").text("lsn")))
         case "REFRESH":
             changed = await _refreshed(session, found, _options(node, "copy_data"))
         case kind:
@@ -185,13 +186,14 @@ def _changed_publications(found: Subscription, kind: str, names: tuple[str, ...]
 async def _refreshed(session: SessionState, found: Subscription, options: Options) -> Subscription:
     if not found.enabled and found.name != MOVE:  # a move takes out the table whose conflict has disabled it
         raise QueryError("ALTER SUBSCRIPTION ... REFRESH is not allowed for disabled subscriptions", "55000")
-    _alone(session, "ALTER SUBSCRIPTION ... REFRESH")
+    _refuse_in_block(session, "ALTER SUBSCRIPTION ... REFRESH")
     with closing(await Source.connect(session.instance, found)) as source:
         await _subscribe_tables(session, found, source, copies=options.flag("copy_data", default=True))
     return found
 
 
-async def _skipped(session: SessionState, found: Subscription, text: str) -> int:
+async def _position_to_skip(session: SessionState, found: Subscription, text: str) -> int:
+    """Check the position of ALTER SUBSCRIPTION ... SKIP, and return it, or 0 for NONE."""
     if text == "none":
         return 0
     if not _POSITION.fullmatch(text) or not lsn_of(text):
@@ -204,20 +206,20 @@ async def _skipped(session: SessionState, found: Subscription, text: str) -> int
 
 
 async def drop(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """DROP SUBSCRIPTION, with its slot at the source."""
-    ddl = await _begun(session, prepared)
+    """Run DROP SUBSCRIPTION, which also drops the slot at the source."""
+    ddl = await _begin_ddl(session, prepared)
     found = dropped_object(ddl, [node["subname"]], Subscription, missing_ok=bool(node.get("missing_ok")))
     if found is None:
         return Outcome("DROP SUBSCRIPTION")
     if session.access is not None:
         session.access.require_owner(found)
     if found.slot is not None:
-        _alone(session, "DROP SUBSCRIPTION")
+        _refuse_in_block(session, "DROP SUBSCRIPTION")
         with closing(await _connected_to_drop(session, found)) as source:
             if found.enabled:  # the slot cannot go while the worker has it
                 await ddl.put(replace(found, enabled=False, version=found.version + 1))
                 await session.runner.commit()
-                ddl = await _begun(session, prepared)
+                ddl = await _begin_ddl(session, prepared)
             if found.name == MOVE:
                 await source.drop_slot(comparison_slot(found.slot))
             done = "dropped" if await source.drop_slot(found.slot) else "found no"

@@ -1,4 +1,4 @@
-"""Applies the changes of one published table by SQL, so that its constraints, indexes and partitions work as ever.
+"""Applies the changes of one published table by SQL, so that its constraints, indexes and partitions work as usual.
 
 Changes are gathered by key, and only each row's net change is made: deletes, then updates, then inserts, each as one
 statement over arrays of texts. What cannot be gathered is applied alone, after all that came before it.
@@ -35,7 +35,7 @@ Column: TypeAlias = tuple[str, str]
 _PLACE: Final = (("tableoid", "oid"), ("ctid", "tid"))
 """The key of a row in a table that has no other."""
 STATEMENTS_MAX: Final = 64
-"""Each combination of unchanged large values has its own UPDATE."""
+"""The most statements that a table keeps prepared. Each set of unchanged large values needs its own UPDATE."""
 
 
 class _Search(NamedTuple):
@@ -47,10 +47,10 @@ class _Search(NamedTuple):
 
 
 class Target:
-    """A local table, as long as its definition and the source's stay the same."""
+    """Applies changes to one local table. It is valid while neither its definition nor the source's changes."""
 
     def __init__(self, session: Session, relation: Relation, table: Table, *, skips_conflicts: bool) -> None:
-        """`skips_conflicts`: a new row whose key is taken is left out. Raises: 55000 if the table lacks columns."""
+        """With `skips_conflicts`, a new row whose key is taken is left out. Raises: 55000 if columns are missing."""
         catalog, names = session.catalog, [column.name for column in relation.columns]
         check_columns(catalog, table, names)
         self.relation, self.table = relation, table
@@ -69,12 +69,12 @@ class Target:
         self._equals = {quote_identifier(name): _equality(reader, own[name].type_oid) for name in names}
         self._written = [place for place, name in enumerate(names) if own[name].generated is None]
         self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
-        self._whole = relation.identity == "f"
+        self._is_named_by_all_values = relation.identity == "f"
         """Whether the source names a row by all its values."""
         sent = [own[name].id for name in names]
-        if self._whole:  # any key of ours finds the row, and does so quickly
+        if self._is_named_by_all_values:  # any key of ours finds the row, and does so quickly
             self._keys = key_places(table, sent)
-        self._lookups = lookups(reader, table, sent) if self._whole and not self._keys else []
+        self._lookups = lookups(reader, table, sent) if self._is_named_by_all_values and not self._keys else []
         self._types: dict[str, str] = {}
         for text, type_oid, _ in (term for lookup in self._lookups for term in lookup.terms):
             self._types[text], self._equals[text] = reader.type_name(type_oid), _equality(reader, type_oid)
@@ -90,7 +90,7 @@ class Target:
         return all(catalog.table_by_id(one.id) is one for one in self._parts)
 
     def key_text(self, change: RowChange) -> str:
-        """The row of a change, for messages."""
+        """Return the key of a change's row, as text for a message."""
         row, places = change.old or change.new or [], self._keys or self._written
         values = ("null" if row[place] is None else str(row[place])[:100] for place in places)
         return f"({', '.join(self._columns[place][0] for place in places)})=({', '.join(values)})"
@@ -101,7 +101,7 @@ class Target:
     # ---- gathering -------------------------------------------------------------------------------
 
     def gather(self, change: RowChange) -> bool:
-        """Keep a change for `flush`. False: it has to be applied `alone`."""
+        """Keep a change for `flush`. Return False if it has to be applied `alone`."""
         kind, _, old, new = change
         inserts, updates = self._inserts, self._updates
         if not self._keys:
@@ -109,8 +109,8 @@ class Target:
                 inserts[len(inserts)] = new
             return kind == INSERT
         key = self._key(old or new or [])
-        if self._whole and old is not None and inserts.get(key, old) != old:
-            return False  # two rows have this key at the source, which the insert's conflict will tell
+        if self._is_named_by_all_values and old is not None and inserts.get(key, old) != old:
+            return False  # two rows have this key at the source, and the insert will report the conflict
         if new is None:
             if inserts.pop(key, None) is None:
                 updates.pop(key, None)
@@ -146,7 +146,7 @@ class Target:
             await self._insert(inserts.values())
 
     async def alone(self, change: RowChange) -> None:
-        """Apply one change, after `flush`."""
+        """Apply one change by itself. Call `flush` before."""
         kind, _, old, new = change
         if kind == INSERT:
             await self._insert([new or []])
@@ -171,7 +171,7 @@ class Target:
         return [f"{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
 
     async def _search(self, old: Values | None, new: Values | None) -> _Search | None:
-        """Single out the row of a change; None if it is not there."""
+        """Return the search that finds just the row of a change, or None if the row is not there."""
         if self._keys:
             return _Search(self._columns_at(self._keys), list(self._key(old or new or [])), [])
         if old is None:
@@ -182,7 +182,7 @@ class Target:
         return await self._place_of(old, plain) if found is None and plain != self._lookups else found
 
     async def _narrowed(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
-        """What some indexes know of a row. The planner chooses among them."""
+        """Return the conditions on a row that these indexes can use. The planner chooses among the indexes."""
         values: dict[str, Any] = {}
         conditions = []
         for lookup in indexes:
@@ -196,7 +196,7 @@ class Target:
         return _Search([(text, self._types[text]) for text in given], [values[text] for text in given], conditions)
 
     async def _terms(self, old: Values, lookup: Lookup) -> Sequence[Any] | None:
-        """The texts of a row's terms; None if the index lacks the row."""
+        """Return the texts of a row's terms in an index, or None if the index's predicate leaves the row out."""
         if not lookup.is_computed:
             return [old[term.place] for term in lookup.terms if term.place is not None]
         row = ", ".join(f"{cast} AS {name}" for name, cast in _parameters(self._columns))
@@ -206,6 +206,7 @@ class Target:
         return rows[0] if rows else None
 
     async def _place_of(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
+        """Find a row by all its values, and return a search that names it by its place."""
         columns, key, conditions = await self._narrowed(old, indexes)
         casts = _parameters([*columns, *self._columns_at(self._written)])
         same = self._same(casts[: len(key)]) + conditions
@@ -216,7 +217,7 @@ class Target:
         return _Search([*columns, *_PLACE], [*key, *rows[0]], conditions) if rows else None
 
     def _joined(self, count: int) -> str:
-        """The end of a statement over arrays, the first of which have the keys."""
+        """Return the end of a statement that joins the table to arrays, the first of which hold the keys."""
         same = " AND ".join(f"t.{one}" for one in self._same(_casts(self._columns_at(self._keys))))
         return f"{_arrays(count)} WHERE {same}"
 
@@ -225,7 +226,7 @@ class Target:
         self.missed += max(len(keys) - count, 0)
 
     async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
-        """Each row has its key, and then the values of some columns."""
+        """Update the columns at `places`. Each of the rows has its key, and then the new values."""
         casts = _casts(self._columns_at([*self._keys, *places]))
         text = f"UPDATE {self.name} t SET {_assigned(casts[len(self._keys) :])} FROM {self._joined(len(casts))}"
         self.missed += max(len(rows) - await self._run(text, rows), 0)
@@ -251,7 +252,7 @@ class Target:
         return (await self._execute(text, arrays))[1]
 
     async def _execute(self, text: str, parameters: Sequence[Any]) -> tuple[list[tuple[Any, ...]], int]:
-        """The rows of a statement, and the number in its tag."""
+        """Run a statement, and return its rows and the number in its tag."""
         session, prepared = self._session, self._prepared.get(text)
         if prepared is None or not session.is_fresh(prepared):
             [statement] = parse(text)
@@ -278,18 +279,18 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
 
 
 def _equality(reader: Reader, type_oid: int) -> str:
-    """The operator for a type. That of an extension lies outside the worker's search path."""
+    """Return a type's equality operator with its schema. An extension's lies outside the worker's search path."""
     schema = "pg_catalog" if element_of(type_oid) else reader.schema_of(type_oid, 0)
     return f"OPERATOR({quote_identifier(schema)}.=)"
 
 
 def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
-    """The name of each column, and its value in the row `u` of `_arrays`."""
+    """Return the name of each column, and its value in the row `u` of `_arrays`."""
     return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
 
 
 def _parameters(columns: Sequence[Column]) -> list[tuple[str, str]]:
-    """The name of each column, and its value as a parameter. The planner then knows that one row is wanted."""
+    """Return the name of each column, and its value as a parameter, so the planner knows that one row is wanted."""
     return [(name, f"${place + 1}::text::{type_name}") for place, (name, type_name) in enumerate(columns)]
 
 
@@ -298,7 +299,7 @@ def _assigned(casts: Sequence[tuple[str, str]]) -> str:
 
 
 def _arrays(count: int) -> str:
-    """The rows `u` of the parameters. Rows without columns come as one array of NULLs."""
+    """Return a FROM item `u` that unnests the parameters. Rows without columns come as one array of NULLs."""
     count = count or 1
     arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
     return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"

@@ -1,7 +1,7 @@
 """The controller runs a worker for each enabled subscription: it copies new tables, and then applies changes.
 
-A conflict, which is a broken constraint, disables the subscription until somebody has decided. After any other error
-the worker begins again from the stored position, so the loss of either side needs nobody.
+A change that breaks a constraint is a conflict, and disables the subscription until an operator resolves it. After any
+other error the worker starts again from the stored position, so it recovers by itself from the loss of either side.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from shardforge.txn.internal import transact
 BACKOFF: Final = Backoff(0.25, 5.0)
 """The first pause after an error, and the longest."""
 _PASSING: Final = ("08", "40", "53", "55P03", "57")
-"""The errors that have nothing to do with the changes."""
+"""The SQLSTATEs of errors that pass by themselves, and have nothing to do with the changes."""
 _SETTINGS: Final = {
     "session_replication_role": "replica",
     "search_path": "pg_catalog",
@@ -52,7 +52,7 @@ log = logging.getLogger("shardforge.replication")
 
 
 async def run_subscriptions(instance: Instance) -> None:
-    """At the controller: keep a worker for each enabled subscription, as it is defined now."""
+    """Run at the controller: keep a worker for each enabled subscription, and replace it when that is altered."""
     changed, catalog = asyncio.Event(), instance.catalog
     workers: dict[tuple[int, Subscription], asyncio.Task[None]] = {}
 
@@ -81,13 +81,13 @@ async def run_subscriptions(instance: Instance) -> None:
 
 
 class Worker:
-    """One definition of one subscription."""
+    """Runs one subscription as it was defined when the worker began, and starts again after errors."""
 
     def __init__(self, instance: Instance, database: int, subscription: Subscription) -> None:
         self._instance, self._database, self._subscription = instance, database, subscription
         self._careful_until = 0
         self._step: FirstCopy | Applier | None = None
-        self._told = ""
+        self._logged_error = ""
         self._attempts = positions.Attempts(instance.clock.wall_us() - UNIX_EPOCH_TO_2000_US)
 
     async def run(self) -> None:
@@ -107,7 +107,7 @@ class Worker:
             failure = await self._attempt(state)
             self._attempts.applied_us = state.applied_us or self._attempts.applied_us
             try:
-                if await self._failed(failure):
+                if await self._handle_error(failure):
                     return
             except DatabaseError as error:
                 log.debug("the error of a subscription could not be stored: %s", error)
@@ -157,13 +157,17 @@ class Worker:
             await followed_by(applier.run(), lambda: cancel_all([reports]))
 
     async def _report(self, applier: Applier) -> None:
-        """The source hears from the worker also while that waits for a lock."""
+        """Report to the source regularly, also while the applier waits for a lock."""
         while True:
             await self._instance.clock.sleep(STATUS_SECONDS)
             applier.report(answer=True)
 
-    async def _failed(self, error: DatabaseError) -> bool:
-        """Begin again carefully, or tell of the error. True: it was a conflict, and the subscription is disabled."""
+    async def _handle_error(self, error: DatabaseError) -> bool:
+        """Deal with the error that has ended an attempt. Return True if the subscription was disabled for it.
+
+        An error of gathered changes is not reported yet: the next attempt applies them carefully, to find the one that
+        fails.
+        """
         step, subscription = self._step, self._subscription
         passing = error.sqlstate.startswith(_PASSING) or isinstance(error, NetworkError)
         if isinstance(step, Applier) and not passing and step.transaction > self._careful_until:
@@ -175,9 +179,9 @@ class Worker:
         self._attempts.errors += 1
         stops = error.sqlstate.startswith("23") or (subscription.disable_on_error and not passing)
         text = self._explained(error, stops=stops)
-        if text != self._told:
+        if text != self._logged_error:
             log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if stops else "tries again", text)
-            self._told = text
+            self._logged_error = text
         await self._store_error(text)
         if stops:
             session = self._session()
@@ -198,7 +202,7 @@ class Worker:
         return quote_identifier(self._subscription.name)
 
     def _explained(self, error: DatabaseError, *, stops: bool) -> str:
-        """The error with its place and its remedy."""
+        """Return the error's text with its place and its remedy."""
         step, said = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
         if isinstance(error, NetworkError):
             return positions.NO_SOURCE + (f"{step.failed_at}: {said}" if step and step.failed_at else said)

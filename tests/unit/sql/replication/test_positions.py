@@ -132,7 +132,7 @@ async def test_a_keepalive_amid_a_transaction_does_not_name_unconfirmed_ones(mon
         created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
         await client.execute("INSERT INTO t VALUES (1)")
         await client.execute("INSERT INTO t VALUES (2); TRUNCATE t")
-        monkeypatch.setattr(decoder.Decoder, "_fill", forever)
+        monkeypatch.setattr(decoder.Decoder, "_send_new_rows", forever)
         with await replicating(both.port) as consumer:
             await consumer.rows(start())
             inserts, keepalives = 0, []

@@ -1,4 +1,4 @@
-"""The statistics of a table for the background, where no client's session evaluates its index expressions."""
+"""Makes a table's statistics in the background, in a session of its own if indexes have expressions."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.sampling import Sample
 
 EXPRESSIONS_SECONDS: Final = 30.0
-"""A function in an index may be slow, or never return. The other tables must not wait for it for ever."""
+"""The time for a table's index expressions. One may never return, and the other tables must not wait for ever."""
 
 
 async def summarize(instance: Instance, database: str, table: Table, sample: Sample) -> TableStatistics:
-    """The statistics from a sample. Indexes whose expressions fail get none. Raises: 3D000."""
+    """Compute a table's statistics from a sample. An index whose expressions fail gets none. Raises: 3D000."""
     analysis = Analysis(table, sample)
     if not analysis.computed_indexes:
         return analysis.statistics

@@ -1,4 +1,4 @@
-"""Checks in the background which library ICU has made the keys of older indexes (`ddl.indexes.libraries`).
+"""Checks in the background which ICU library has made the keys of older indexes (`sql.ddl.indexes.libraries`).
 
 Every process watches the catalog, because each may have other libraries. The first one that finds a fitting library
 records it for all.
@@ -45,14 +45,14 @@ class LibraryChecks:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._catalog = instance.catalog
-        self._turns = asyncio.Semaphore(CHECKS_AT_ONCE)
+        self._running_limit = asyncio.Semaphore(CHECKS_AT_ONCE)
         self._running: set[TableId] = set()
         self._unfit: dict[TableId, tuple[object, ...]] = {}
-        """The `_keys_of` tables that no library of this process fits. Another check would find the same."""
+        """The tables that no library of this process fits, with their `_keys_of`. Another check would find the same."""
         self._reported: dict[TableId, list[str]] = {}
 
     async def begin(self) -> None:
-        """Look at the tables that there are, and from now on at each that changes. No client is served before."""
+        """Start to check the existing tables, and each table that changes later. Call this before serving clients."""
         self._catalog.listeners.append(self._published)
         await preemptible(self._consider_all())
 
@@ -72,10 +72,12 @@ class LibraryChecks:
         return None if catalog is None else catalog.table_by_id(oid)
 
     def _is_due(self, table: Table) -> bool:
+        """Whether the table needs a check, and the result could be stored."""
         may_store = META_SHARD not in self._catalog.coordinator.frozen
         return may_store and is_unchecked(table) and self._unfit.get(table.id) != _keys_of(table)
 
     def _consider(self, database: int, oid: TableId) -> None:
+        """Start a check of the table if it needs one and none is running."""
         table = self._table(database, oid)
         if oid in self._running:
             return
@@ -84,12 +86,12 @@ class LibraryChecks:
             self._reported.pop(oid, None)
         elif self._is_due(table):
             self._running.add(oid)
-            _ = self._catalog.peers.tasks.spawn(preemptible(self._check(database, oid, self._bar(oid))))
+            _ = self._catalog.peers.tasks.spawn(preemptible(self._check(database, oid, self._block_statements(oid))))
         else:
             self._report(table)
 
-    def _bar(self, oid: TableId) -> LockOwner:
-        """Let the table's statements wait, until the returned owner gives up its lock."""
+    def _block_statements(self, oid: TableId) -> LockOwner:
+        """Make the table's statements wait until the returned owner releases its lock."""
         barrier = LockOwner()
         self._catalog.locks.grant(barrier, check_lock(oid), TableLockMode.ACCESS_EXCLUSIVE)
         return barrier
@@ -98,14 +100,14 @@ class LibraryChecks:
         pause = _FIRST_PAUSE_SECONDS
         while not await self._attempt(database, oid, barrier):
             await self._instance.clock.sleep(pause)
-            pause, barrier = min(2 * pause, _PAUSE_SECONDS_MAX), self._bar(oid)
+            pause, barrier = min(2 * pause, _PAUSE_SECONDS_MAX), self._block_statements(oid)
         self._running.remove(oid)
         self._consider(database, oid)  # a node of the previous release may have dropped the digests again
 
     async def _attempt(self, database: int, oid: TableId, barrier: LockOwner) -> bool:
-        """Check a table, and let its statements go on. False: the check has failed."""
+        """Check a table once, and then let its statements go on. Return False if the check has failed."""
         try:
-            async with self._turns:
+            async with self._running_limit:
                 catalog, table = self._catalog.snapshot_of(database), self._table(database, oid)
                 if catalog is not None and table is not None and self._is_due(table):
                     session = self._session(catalog)
@@ -128,6 +130,7 @@ class LibraryChecks:
         return session
 
     async def _record(self, session: Session, table: Table, barrier: LockOwner) -> None:
+        """Find the libraries of the table's indexes, and commit them to the catalog."""
         session.begin_statement("")
         ddl = Ddl(begin_ddl(session))
         barrier.transaction, barrier.began_us = ddl.transaction.id, session.transaction_us
@@ -140,7 +143,7 @@ class LibraryChecks:
             log.warning('table "%s" depends on a library ICU of the system until REINDEX', checked.name)
 
     def _report(self, table: Table) -> None:
-        """Tell the operator what this node cannot write, before a client finds out."""
+        """Warn the operator if this node cannot write the table, before a client finds that out."""
         lacking = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
         if table.partitioning and not all(is_available(part.recorded_order) for part in table.partitioning.columns):
             lacking.append("the bounds of its partitions")
@@ -152,5 +155,5 @@ class LibraryChecks:
 
 
 def _keys_of(table: Table) -> tuple[object, ...]:
-    """What changes when any keys of a table are made anew."""
+    """Return a value that changes whenever any keys of the table are made anew."""
     return table.storage_id, table.partitions, [index.number for index in table.indexes]

@@ -12,7 +12,7 @@ from shardforge.sql.session.cluster.system_settings import RELOAD
 from shardforge.sql.session.instance import Instance
 
 ENDING_SECONDS: Final = 1.0
-"""A process waits so long for sessions to end before it answers that they use a database."""
+"""How long a process waits for sessions to end before it answers that they use a database."""
 
 
 class Backends:

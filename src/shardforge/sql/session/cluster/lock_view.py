@@ -22,7 +22,7 @@ from shardforge.txn.store import Store
 
 LISTED_MAX = 1000
 SENT_MAX: Final = 50_000
-"""A process sends all its waiters to another, but only so many held row locks, and as many advisory ones."""
+"""A process sends all its waiters to another, but at most this number of held row locks, and of advisory ones."""
 
 L = TypeVar("L", bound=tuple[Any, ...])
 

@@ -1,7 +1,21 @@
 """This package runs the statements that have no plan of their own: SET, PREPARE, EXPLAIN, CALL, DDL and others.
 
-The session calls `dispatch.run`, which finds the function for a parse node in one table. A statement that is in no
-table goes to `sql.ddl`, with a `SessionDdl` (`ddl_context.py`). To add a command, add its function to that table.
+The session calls `dispatch.run`, which finds the function for a parse node in one table. COPY and the statements on
+subscriptions are found in `Instance.features`, and all others go to `sql.ddl`. To add a command, add it to the table.
+
+    dispatch          the table, and the short commands: BEGIN, COMMIT, SET, SHOW, DISCARD, LISTEN and NOTIFY
+    alter_system      ALTER SYSTEM
+    call              DO and CALL
+    concurrently      DDL that needs several transactions
+    create_table_as   CREATE TABLE AS and SELECT INTO
+    explain           EXPLAIN
+    explain_formats   its output as JSON, YAML and XML
+    materialized      CREATE and REFRESH MATERIALIZED VIEW
+    prepared_sql      PREPARE, EXECUTE and DEALLOCATE; DECLARE, FETCH, MOVE and CLOSE
+    revalidation      the one UPDATE that `pg_constraint` accepts
+    rules             a statement that rules have replaced with others
+    set_constraints   SET CONSTRAINTS
+    shard_view        SHOW SHARDS
 
 Invariant: a command runs other statements only through its session, so they get the same locks and checks of rights.
 """

@@ -1,6 +1,6 @@
-"""Statements that are not queries: transaction control, SET and SHOW, PREPARE, cursors, EXPLAIN, COPY; the rest is DDL.
+"""Finds the function for each statement that has no plan, and carries out the short ones, such as BEGIN and SET.
 
-One table says which function carries out which parse node; what is in no table goes to `sql.ddl`.
+`_TABLE` and the instance's features name the function for each parse node. Any other statement goes to `sql.ddl`.
 """
 
 from __future__ import annotations

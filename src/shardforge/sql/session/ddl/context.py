@@ -1,4 +1,4 @@
-"""The session as a DDL statement may use it: see `sql.ddl`."""
+"""What a DDL statement may ask of its session. `sql.ddl` declares the interface, and knows no session."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ENDING_SECONDS: Final = 5.0
 
 
 class SessionDdl:
-    """The session as DDL sees it: its transaction, its catalog (own changes included), and a way to speak."""
+    """Gives DDL the session's transaction, its catalog with its own changes, its settings and its notices."""
 
     def __init__(self, session: SessionState) -> None:
         self.session = session
@@ -48,7 +48,7 @@ class SessionDdl:
 
     @property
     def search_path(self) -> tuple[str, ...]:
-        """Where names are looked up."""
+        """The schemas in which names are looked up."""
         return self.session.search_path
 
     @property
@@ -73,12 +73,12 @@ class SessionDdl:
 
     @property
     def lock_owner(self) -> LockOwner:
-        """Holder of this transaction's table locks."""
+        """The holder of this transaction's table locks."""
         return self.session.lock_owner
 
     @property
     def session_id(self) -> int:
-        """Names the session's temporary schema."""
+        """The session's process id, which is part of the name of its temporary schema."""
         return self.session.process_id
 
     @property
@@ -93,7 +93,7 @@ class SessionDdl:
 
     @property
     def search_files(self) -> Path | None:
-        """The folder with files for dictionaries; None: the node keeps nothing on a disk."""
+        """The folder with the files of text search dictionaries, or None if the node keeps nothing on a disk."""
         config = self.session.instance.config
         if config.storage.engine == "memory":
             return None
@@ -106,7 +106,7 @@ class SessionDdl:
 
     @property
     def access(self) -> Access | None:
-        """The limits of the current role; None: it has none."""
+        """The rights of the current role, or None if nothing limits it."""
         return self.session.access
 
     @property
@@ -135,11 +135,11 @@ class SessionDdl:
         return self.session.settings.restricted
 
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
-        """A security-restricted operation on a table."""
+        """Return a context in which code runs as the table's owner, in a security-restricted operation."""
         return as_owner(self.session, table)
 
     async def sessions_left(self, database: str) -> int:
-        """How many other sessions use a database, and go on doing so: one whose client has gone ends in a moment."""
+        """Return how many other sessions use a database, after a short wait for those that are about to end."""
         return await self.session.backends.using(database, self.session.process_id, ENDING_SECONDS)
 
     @property
@@ -149,7 +149,7 @@ class SessionDdl:
 
     @property
     def password_encryption(self) -> str:
-        """How new passwords are to be kept."""
+        """The method by which new passwords are hashed."""
         return self.session.settings.show("password_encryption")
 
     @property
@@ -159,13 +159,13 @@ class SessionDdl:
 
     @property
     def checks_bodies(self) -> bool:
-        """check_function_bodies."""
+        """Whether the setting check_function_bodies is on."""
         return self.session.settings.show("check_function_bodies") == "on"
 
     def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
-        """Tell the client."""
+        """Queue a notice for the client."""
         self.session.notice(severity, sqlstate, message, detail=detail, hint=hint)
-        if len(self.session.notices) > ROWS:  # thousands at the statement's end would hold up the loop
+        if len(self.session.notices) > ROWS:  # to send thousands at the statement's end would hold up the event loop
             self.session.channels.speak()
 
 

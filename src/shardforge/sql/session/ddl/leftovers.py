@@ -1,7 +1,7 @@
-"""A node's entries about tables, indexes and sequences that are gone: dropped, or made and rolled back.
+"""Removes a node's entries about tables, indexes and sequences that were dropped, or made and rolled back.
 
-An application may make a temporary table for each request. So the entries of those that are gone are removed whenever
-all entries have doubled, which costs each of them a constant.
+An application may make a temporary table for each request, so such entries would pile up. They are removed whenever the
+number of all entries has doubled, which costs a constant time for each entry.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 SPARE: Final = 2_000
-"""Entries that are not worth a look."""
+"""The entries may grow by this number besides, so that a small catalog is not searched often."""
 
 
 def forget_leftovers(instance: Instance) -> None:
-    """Remove the entries, if it is time. It yields."""
+    """Remove the entries of relations that are gone, if the number of entries has doubled. It may yield."""
     catalog = instance.catalog
     memories: list[dict[int, Any]] = [instance.usage.counts, catalog.redefined, catalog.row_numbers.blocks]
     memories += catalog.sequences.memories()
     if sum(map(len, memories)) < 2 * instance.remembered + SPARE:
         return
-    known = [list(memory) for memory in memories]  # what is made from now on is in none of the snapshots
+    known = [list(memory) for memory in memories]  # entries made after this stay: the snapshots may lack them
     snapshots = [catalog.current(database.name) for database in catalog.databases()]
     snapshots += [session.overlay for session in instance.sessions.values() if session.overlay is not None]
     alive = set(_numbers(snapshots))
@@ -39,7 +39,7 @@ def forget_leftovers(instance: Instance) -> None:
 
 
 def _numbers(snapshots: Iterable[CatalogSnapshot]) -> Iterator[int]:
-    """The oids of all relations and indexes, and the numbers of their storages."""
+    """Yield the oids of all relations and indexes, and the numbers of their storages."""
     for snapshot in snapshots:
         for relation in snapshot.relations():
             yield_point()

@@ -34,7 +34,7 @@ def as_owner(session: SessionState, table: Table) -> Iterator[None]:
     mark, before, deferred = settings.mark(), settings.restricted, deferral.mark().length
     try:
         settings.restricted = True
-        if _only_maintains(session.access, table):  # or the user would choose the functions that the owner's code calls
+        if _only_maintains(session.access, table):  # else the user's path would choose what the owner's code calls
             settings.set("search_path", "pg_catalog, pg_temp", local=True)
         with settings.acting_as(session.catalog.role_by_id(table.owner)):
             session.context()  # names are looked up with the owner's rights
@@ -48,13 +48,14 @@ def as_owner(session: SessionState, table: Table) -> Iterator[None]:
 
 
 def _only_maintains(access: Access | None, table: Table) -> bool:
+    """Whether the user may maintain the table, but owns neither it nor its database."""
     if access is None or access.owns(table) or access.owns(access.catalog.database):
         return False
     return access.maintains(table)
 
 
 def check_statement(name: str, node: dict[str, Any]) -> None:
-    """Raises: 42501 for a statement that changes the state of the session."""
+    """Raise 42501 for a statement that would change the state of the session."""
     if name in _REFUSED:
         raise refusal(f"execute {_REFUSED[name]}")
     if name == "DeclareCursorStmt" and node.get("options", 0) & _WITH_HOLD:
@@ -62,5 +63,5 @@ def check_statement(name: str, node: dict[str, Any]) -> None:
 
 
 def refusal(action: str) -> QueryError:
-    """The error for what such code must not do."""
+    """Return the error for an action that a security-restricted operation forbids."""
     return QueryError(f"cannot {action} within security-restricted operation", "42501")

@@ -1,7 +1,14 @@
-"""This package answers the questions of catalog tables and information functions.
+"""This package answers the information functions of SQL, which reach `CatalogFunctions` as `EvalContext.catalog`.
 
-SQL functions reach `CatalogFunctions` (`catalog_functions.py`) as `EvalContext.catalog`. The tables of `sql.virtual`
-make their rows from an `Introspection` (`introspection.py`).
+    catalog_functions     names and oids, visibility, definitions and sequences; it calls most of the others
+    comments              the comments of objects
+    named_types           the types that functions are given by name
+    object_descriptions   pg_describe_object
+    partition_trees       pg_partition_tree and its like
+    privilege_functions   has_table_privilege and its like
+    published_tables      the tables of publications
+    search_objects        the objects of text search, and collations
+    sizes                 the sizes of tables, indexes and databases
 
 Invariant: each of these objects answers from one snapshot of the catalog, whatever DDL commits meanwhile.
 """

@@ -28,7 +28,7 @@ class Dependencies:
 
     def __init__(self, catalog: CatalogSnapshot, scope: tuple[object, ...]) -> None:
         self.scope = scope
-        """See `Names.scope`."""
+        """The database, the search path and the settings under which names were looked up."""
         self.entries: dict[tuple[str, Any], object] = {}
         """By the name of a map and a key. None: it had no such entry."""
         self.listed: dict[str, object] = {}

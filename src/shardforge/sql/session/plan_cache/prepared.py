@@ -21,7 +21,7 @@ from shardforge.sql.types.values import Array
 from shardforge.telemetry.statement_tallies import Tally
 
 PLAN_WEIGHT: Final = 100
-"""The end of a short statement's plan takes as long as that of so many rows."""
+"""Freeing the plan of a short statement takes as long as freeing this number of rows."""
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class Prepared:
     needs: tuple[Need, ...] = ()
     """The rights that it takes."""
     parameter_domains: Mapping[int, int] = field(default_factory=dict)
-    """See `BindEnvironment`."""
+    """The domains that were declared as types of parameters, by their places."""
     steps: tuple[Step, ...] | None = None
     """Where rules hold for it: the statements that are carried out, perhaps none."""
     later_free: LaterFree | None = None

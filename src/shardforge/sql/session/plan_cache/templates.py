@@ -21,7 +21,7 @@ from shardforge.sql.types.values import Array
 LIMIT_MIN: Final = 2
 """A smaller LIMIT stays in the plan, because the planner has rules for single rows."""
 _SIZE_FACTOR: Final = 4
-"""A plan suits a LIMIT or a list that is up to so many times as large, or as small, as the one it was made for."""
+"""A plan suits a LIMIT or a list that is larger or smaller than the one it was made for by up to this factor."""
 _VARIANTS_MAX: Final = 64
 """Plans kept of one template."""
 

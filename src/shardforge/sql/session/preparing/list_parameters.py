@@ -16,7 +16,7 @@ _WIDENINGS: Final = {("int4", oids.INT2), ("int8", oids.INT2), ("int8", oids.INT
 
 
 def with_arrays(bound: Any, lifted: Lifted) -> Any:
-    """The tree in which the first parameter of each list is an array of all its values; None if a list must stay."""
+    """Return the tree with one array parameter in place of each list, or None if a list must stay as it is."""
     if not lifted.lists:
         return bound
     parts = list(walk.nodes(bound))
@@ -40,7 +40,7 @@ def with_arrays(bound: Any, lifted: Lifted) -> Any:
 
 
 def _parameter_in(element: tree.Expression) -> int:
-    """The index of the parameter whose very value the element has; -1 if there is none."""
+    """Return the index of the parameter whose unchanged value the element has, or -1 if there is none."""
     match element:
         case tree.Param(index=index):
             return index
@@ -67,7 +67,7 @@ def _may_match_index(left: tree.Expression, parts: Sequence[Any]) -> bool:
 
 
 def counted_from_end(bound: Any, count: int) -> Any:
-    """The tree of a plan whose `count` parameters come behind any number of others; see `Prepared.arguments`."""
+    """Renumber a tree's `count` parameters from the end, because `Prepared.arguments` puts others before them."""
     found = (part for part in walk.nodes(bound) if isinstance(part, tree.Param))
     moved = {id(part): tree.Param(part.index - count, part.type, part.typmod, part.expected) for part in found}
     return walk.replaced(bound, moved)

@@ -1,4 +1,4 @@
-"""The literals of a text found again in its parse tree, and replaced by parameters there.
+"""Finds the literals of a text in its parse tree, and replaces them with parameters.
 
 A literal is replaced only where the tree has a constant of its value at its place, and never where the grammar or the
 binder takes a constant for something else than a value: ordinals, type modifiers, the fields of an interval, and
@@ -20,7 +20,7 @@ _ORDINALS = frozenset({"groupClause", "distinctClause", "content"})
 
 
 class LiteralNodes:
-    """Where the constants of a tree come from."""
+    """Maps the constants of a parse tree to the literals of its text."""
 
     def __init__(self, places: Sequence[Literal], values: Sequence[Value]) -> None:
         self._values = values
@@ -33,7 +33,7 @@ class LiteralNodes:
                 self._sites[place.minus] = (index, True)
 
     def lift(self, node: Node, kept: set[int]) -> tuple[Node, dict[int, bool]]:
-        """The tree with a parameter for each literal not in `kept`.
+        """Return the tree with a parameter for each literal that is not in `kept`.
 
         The second result tells, for each literal replaced, whether the grammar made a minus sign part of it.
         """
@@ -83,6 +83,7 @@ class LiteralNodes:
         return {"ParamRef": {"number": index + 1, "location": location}}
 
     def _agrees(self, constant: Node, index: int, negative: bool) -> bool:
+        """Whether a constant of the tree has the value of the literal at its place."""
         value = self._values[index]
         if isinstance(value, int):
             value = -value if negative else value

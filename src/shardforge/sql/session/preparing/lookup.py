@@ -1,4 +1,4 @@
-"""The keys of a statement in the plan cache, and the search for its plan. Storing and finding use the same keys."""
+"""Makes the keys of a statement in the plan cache, and searches for its plan. Storing uses the same keys."""
 
 from __future__ import annotations
 
@@ -25,24 +25,25 @@ class Request:
     def __init__(self, text: str, types: tuple[int, ...], part: str = "", *, lifts: bool = True) -> None:
         self.text = text
         self.types = types
-        """Of its parameters, as the client has declared them."""
+        """The types of its parameters, as the client has declared them."""
         self.part = part
-        """See `Prepared.part`."""
+        """Which part of the text is wanted, such as the query of DECLARE. It is empty for the whole statement."""
         self.lifts = lifts and not types
         """Whether its literals may become parameters."""
         self.gathers = lifts and not part
-        """Whether its lists may change their lengths. The tree of a part cannot be made from another text."""
+        """Whether its lists may become arrays. A part's may not, since its tree cannot be made from another text."""
 
     def _significant(self) -> str:
+        """Return the text as keys have it: trimmed, and for a part without the name of its cursor."""
         text = trimmed(self.text)
         return _CURSOR_NAME.sub("DECLARE", text) if self.part else text
 
     def text_key(self, scope: object) -> tuple[object, ...]:
-        """The key of a plan that has the statement's own literals."""
+        """Return the key of a plan that has the statement's own literals."""
         return self._significant(), self.types, self.part, scope
 
     def lifted(self, session: SessionState, scope: object) -> Lifted | None:
-        """Its template and values, if it may share a plan with other values."""
+        """Return the statement's template and values, or None if it cannot share a plan with other values."""
         text = self._significant()
         if self.gathers and "$1" in text:
             listed = gathered_parameters(text, self.types)
@@ -58,16 +59,17 @@ class Request:
         return lifted
 
     def _is_refused(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
+        """Whether an earlier statement has shown that this template can have no shared plan."""
         form = session.instance.plans.forms.get(self.template_key(lifted, scope))
         return form is not None and form.kept is None and session.holds(form.dependencies)
 
     def template_key(self, lifted: Lifted, scope: object) -> tuple[object, ...]:
-        """The key of its template's form."""
+        """Return the key under which the template's `Form` is stored."""
         return lifted.template, tuple([place for place, _ in lifted.lists]), lifted.types, self.part, scope
 
 
 def find(session: SessionState, request: Request) -> Prepared | None:
-    """The statement with a plan from the cache, if one suits the session's catalog."""
+    """Return the statement with a plan from the cache, or None if no plan there suits the session's catalog."""
     found = _find(session, request) if len(request.text) <= SHARED_TEXT_MAX else None
     if found is not None:
         session.instance.telemetry.plan_cache_hits_total += 1
@@ -93,7 +95,7 @@ def _find_in(session: SessionState, request: Request, scope: object) -> Prepared
         return known if known.text in text else known.for_statement(Statement(known.node, text), None)
     if request.lifts and is_long_change(text):
         if len(text) > LONG_TEXT:
-            takes_long()  # or its first rows would be read twice
+            takes_long()  # to try first and then start again would read its first rows twice
         short = marked(text)
         if short is not None:
             return values_plans.find(session, text, short, scope)

@@ -1,12 +1,15 @@
-"""Plans shared by statements that differ only in their literals.
+"""Makes one plan for all statements that differ only in their literals.
 
-    template -> Form -> (values of the literals that stay in the text) -> TemplatePlan, run with the other values
+A statement's template leads to a `Form`, which says which literals must stay in the text: ordinals, type modifiers and
+the names of sequences, for example. Their values select a `TemplatePlan`, which runs with the other values.
 
-The first statement of a template is bound twice: as it is, and with its literals as parameters of the types that
-PostgreSQL gives them (strings: none yet). The second tree is planned and kept only when putting the values in gives the
-first; what cannot be a parameter (ordinals, type modifiers, names of sequences) is part of the key instead.
-Binding a parameter never sees its value, so what the comparison proves for one value holds for all that the type's
-input function takes; for any other value the statement is prepared from its own text, and that reports the error.
+The first statement of a template is bound twice: as it is, and with its literals as parameters. These have the types
+that PostgreSQL gives the literals, so a string has none yet. The second tree is planned and kept only if putting the
+values into it gives the first.
+
+The binder never sees a parameter's value. So what the comparison proves for one value holds for every value that the
+type's input function accepts. With any other value the statement is prepared from its own text, which reports the
+error.
 """
 
 from __future__ import annotations
@@ -47,13 +50,13 @@ _TYPES: Final[Mapping[str, int | None]] = {
     STRING: None,
 }
 _ROUNDS_MAX: Final = 5
-"""Attempts at finding out which literals have to stay in the text."""
+"""How often a statement is bound at most, to find out which literals have to stay in the text."""
 
 
 def prepare(
     session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
-    """A planned statement with parameters for its literals, and cached so; None when they must stay in its text."""
+    """Plan and cache a statement with parameters for its literals. Return None if they must stay in its text."""
     scope = catalog.dependencies.scope
     lifted = request.lifted(session, scope)
     if lifted is None or rules_for(catalog, statement.node, path, replica=session.settings.replica) is not None:
@@ -83,7 +86,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
         else:
             found = attempt.plan()
     except (QueryError, RecursionError, _DependsOnNowError):
-        return None  # that says nothing of other values, and the statement's own text gives an error its position
+        return None  # other values may succeed, and only the statement's own text gives an error its position
     if found is None:
         forms.put(key, Form(None, dependencies))
         return None
@@ -122,7 +125,7 @@ class Parameterization:
         )
 
     def plan_of_parameters(self, types: tuple[int, ...]) -> tuple[Form, TemplatePlan] | None:
-        """As `plan`, for a statement that has parameters of these types already. Its literals all stay."""
+        """Do as `plan` does for a statement that already has parameters of these types. All its literals stay."""
         if any(oid in DOMAIN_OIDS for oid in types):
             return None
         environment = self._environment([None if oid in UNKNOWN_TYPES else oid for oid in types], None)
@@ -136,7 +139,10 @@ class Parameterization:
         return Form((), self.catalog.dependencies), TemplatePlan(prepared, ())
 
     def plan(self) -> tuple[Form, TemplatePlan] | None:
-        """A form that tells which literals stay, and the plan for any values of the others. Raises as binding does."""
+        """Return a form that says which literals stay, and a plan for any values of the others.
+
+        Return None if no plan can be shared. Raises the errors of binding.
+        """
         exact: tree.BoundStatement | None = None
         nodes = LiteralNodes(literals(self.statement.text), self.values)
         kept: set[int] = set()
@@ -224,8 +230,8 @@ def _parameters_in(expression: tree.Expression) -> list[int]:
 
 
 _MATCHING = (tree.Sort, tree.Aggregate, tree.Distinct, tree.Window)
-"""Nodes whose binding takes equal expressions for one; that shows when they are volatile."""
+"""The nodes whose binding merges equal expressions. That changes the result if the expressions are volatile."""
 
 
 class _DependsOnNowError(Exception):
-    """A literal such as 'today' is no constant, unlike others at the same place."""
+    """A literal such as 'today' is not a constant, although other values at the same place are."""

@@ -1,7 +1,7 @@
 """A snapshot of the catalog that notes what is read of it.
 
-It notes reads of the snapshot's dictionaries, below all methods. So a new method of the catalog, or a new look-up in
-the binder, needs no care. A name that was not found counts too, because a later object of that name would win.
+It notes the reads of the snapshot's dictionaries, which all methods go through. So a new method of the catalog, or a
+new lookup in the binder, is covered too. A name that was not found is noted, because a later object could take it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from shardforge.sql.session.plan_cache.dependencies import MAP_OF, SETS_OF_MAPS,
 
 
 class _RecordingMap(Mapping[Any, Any]):
+    """One dictionary of the snapshot. It notes each key that is read, or that the whole was listed."""
+
     __slots__ = ("_dependencies", "_map", "_name")
 
     def __init__(self, catalog: CatalogSnapshot, name: str, dependencies: Dependencies) -> None:
@@ -64,22 +66,22 @@ class RecordingCatalog(CatalogSnapshot):
         self._parts = self._referrers = None  # both are derived from the maps, and would hide that they are read
 
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
-        """The name is noted, because a temporary relation could hide what is found."""
+        """Find a relation, and note its name: a temporary relation could later hide what is found."""
         self.dependencies.names.add(name)
         return super().relation(schema, name, search_path)
 
     def user_type(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> int:
-        """The name is noted, because the row type of a temporary relation could hide what is found."""
+        """Find a type, and note its name: the row type of a temporary relation could later hide what is found."""
         self.dependencies.names.add(name)
         return super().user_type(schema, name, search_path)
 
     def statistics_of(self, table: Table) -> TableStatistics | None:
-        """The statistics by which the plan estimates a table."""
+        """Return the statistics by which the plan estimates a table, and note them."""
         found = self.statistics.of(table)
         self.dependencies.statistics[table.id] = table, found
         return found
 
     def identity_sequence(self, table_id: int, attnum: int) -> SequenceDescriptor | None:
-        """The search reads all sequences. But a column has only one, so the others do not matter."""
+        """Find a column's sequence, and note only that one, although the search reads all sequences."""
         found = self._snapshot.identity_sequence(table_id, attnum)
         return None if found is None else self.sequence_by_id(found.id)

@@ -1,4 +1,4 @@
-"""Statements on relations with rules: the statements that take their place, one after the other.
+"""Rewrites a statement on a relation with rules into the statements that take its place. `commands.rules` runs them.
 
 An INSERT comes before the actions of its rules, an UPDATE or DELETE behind them. Each of them sees what those before it
 have done. Actions have the rights of the relation's owner; for the statement's own expressions the user's count.
@@ -47,13 +47,13 @@ _RIGHTS: Final = {INSERT: "a", UPDATE: "w", DELETE: "d"}
 
 
 class Prepare(Protocol):
-    """Prepares one of the statements, whose rules are applied too, but not those `inside` of which it is an action."""
+    """Prepares one of the new statements. Its own rules are applied too, and `inside` names those being applied."""
 
     def __call__(self, node: Node, types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared: ...
 
 
 def rules_for(catalog: CatalogSnapshot, node: Node, path: Sequence[str], *, replica: bool) -> Ruled | None:
-    """The rules that hold for a statement; None: there are none."""
+    """Return the rules that apply to a statement, or None if there are none."""
     kind, inner = next(iter(node.items()))
     event = _EVENTS.get(kind)
     if event is None or "unruled" in inner["relation"]:
@@ -73,7 +73,7 @@ def rules_for(catalog: CatalogSnapshot, node: Node, path: Sequence[str], *, repl
 
 
 class _Rewriting:
-    """The rules applied to one statement."""
+    """Applies the rules of one relation to one statement."""
 
     def __init__(self, ruled: Ruled, node: Node, environment: BindEnvironment) -> None:
         self._relation, self._event, self._rules, self._views = ruled
@@ -92,11 +92,11 @@ class _Rewriting:
         assert isinstance(bound, Query), "it is a SELECT"
         return len(bound.outputs)
 
-    def ask(self) -> tuple[Need, ...]:
-        """Learn the types of the parameters, and the rights that the statement takes itself."""
+    def bind_own(self) -> tuple[Need, ...]:
+        """Bind the statement's own expressions to learn its parameters' types, and return the rights it needs."""
         needs, right = self._environment.needs, _RIGHTS[self._event]
         bind_statement({"SelectStmt": self._rows.asked()}, self._environment)
-        self._ask_back()
+        self._bind_returning()
         levels = (*self._views, self._relation)
         needs.relation(levels[0].id, right)
         for view, below in zip(self._views, levels[1:], strict=True):
@@ -104,8 +104,8 @@ class _Rewriting:
                 needs.relation(below.id, right)
         return needs.listed()
 
-    def _ask_back(self) -> None:
-        """The same for RETURNING, which cannot name the old and the new row here. Raises: 0A000."""
+    def _bind_returning(self) -> None:
+        """Bind RETURNING in the same way. Raises: 0A000 if it names the old or the new row."""
         query = self._rows.asked_back()
         if query is None:
             return
@@ -118,7 +118,7 @@ class _Rewriting:
             raise
 
     def actions(self, rule: Rule) -> list[Node]:
-        """The statements that a rule runs."""
+        """Return the statements that a rule runs."""
         sides = ("new",) if self._event == INSERT else ("old",) if self._event == DELETE else ("old", "new")
         conditions: list[Node] = []
         if rule.condition is not None:
@@ -134,7 +134,7 @@ class _Rewriting:
         return found
 
     def original(self) -> Node | None:
-        """The statement itself, for the rows that no rule takes over; None: it is not carried out."""
+        """Return the statement itself, limited to the rows that no rule takes over, or None if a rule replaces it."""
         if any(rule.replaces for rule in self._rules):
             return None
         taken = [rule.condition for rule in self._rules if rule.instead and rule.condition is not None]
@@ -167,7 +167,7 @@ class _Rewriting:
         return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
 
     def returning(self, action: Node, *, answers: bool) -> Node:
-        """An action of INSTEAD that answers the statement's RETURNING, or nothing."""
+        """Give an action the statement's RETURNING if it `answers` that, and otherwise remove the action's own."""
         ((kind, inner),) = action.items()
         wanted = self.inner.get("returningClause")
         if "returningClause" not in inner:
@@ -177,7 +177,7 @@ class _Rewriting:
         return {kind: {**inner, "returningClause": {"exprs": self._rows.returned(wanted["exprs"], inner)}}}
 
     def answers(self) -> Rule | None:
-        """The rule that answers RETURNING. Raises: 0A000 when there is none."""
+        """Return the rule that answers RETURNING. Raises: 0A000 if the statement has RETURNING and no rule does."""
         found = next((rule for rule in self._rules if rule.replaces and any(map(_returns, rule.actions))), None)
         if found is None and "returningClause" in self.inner:
             word = _WORDS[self._event]
@@ -196,13 +196,16 @@ def _returns(action: str) -> bool:
 def prepare(
     ruled: Ruled, node: Node, environment: BindEnvironment, make: Prepare, inside: frozenset[tuple[int, str]]
 ) -> tuple[tuple[Step, ...], tuple[Need, ...], tuple[OutputColumn, ...] | None]:
-    """(the statements, the rights that it takes besides theirs, the columns that it returns). Raises: 42P17, 0A000."""
+    """Prepare the statements that take the place of one. Raises: 42P17, 0A000.
+
+    Return these steps, the rights that the statement needs besides theirs, and its result columns.
+    """
     relation, event, rules, _ = ruled
     if (relation.id, event) in inside:
         raise QueryError(f'infinite recursion detected in rules for relation "{relation.name}"', "42P17")
     inside = inside | {(relation.id, event)}
     rewriting = _Rewriting(ruled, node, environment)
-    needs = rewriting.ask()
+    needs = rewriting.bind_own()
     types = [oid or 0 for oid in environment.parameter_types]
     original = rewriting.original()
     takes_over = any(rule.instead for rule in rules)
@@ -227,7 +230,7 @@ def prepare(
 
 
 def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
-    """An action that takes the owner's rights on what the rule names. For all else the user's go on counting."""
+    """Make an action use the owner's rights on the relations that the rule names, and the user's on all else."""
     named = {relation.id, *rule.depends_on}
     needs = tuple(
         need._replace(role=relation.owner) if need.kind == "r" and not need.role and need.oid in named else need

@@ -1,4 +1,4 @@
-"""Scripts: the statements of one text, each prepared just before it runs, as those before may change what it means."""
+"""Prepares the statements of a script one by one, because each may change what the later ones mean."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.control import check_failed_block
 
 TREE_WEIGHT: Final = 20
-"""The end of a short statement's tree takes as long as that of so many rows."""
+"""Freeing the tree of a short statement takes as long as freeing this number of rows."""
 
 
 class _Script(list[Statement]):
-    """The statements of a text. However it ends, many are freed little by little."""
+    """The parsed statements of a text. A long list is freed little by little, whichever way the script ends."""
 
     __slots__ = ()
 
@@ -28,7 +28,10 @@ class _Script(list[Statement]):
 
 
 async def statements(session: SessionState, text: str, cached: Prepared | None = None) -> AsyncIterator[Prepared]:
-    """The statements of a script, each prepared just before it runs. `cached`: the caller has found it already."""
+    """Yield the statements of a script, each prepared just before it runs.
+
+    The caller passes `cached` if it has already found the whole text in the plan cache.
+    """
     single = cached or find(session, Request(text, ()))
     if single is not None:
         yield single
@@ -44,7 +47,7 @@ async def statements(session: SessionState, text: str, cached: Prepared | None =
             prepared = known or prepare_sent(session, Request(own, ()), statement)
         except QueryError as error:
             if error.position:
-                error.position += statement.offset  # the client knows the script as a whole
+                error.position += statement.offset  # the client counts from the beginning of the script
             raise
         session.in_script = len(parsed) > 1
         yield prepared

@@ -29,13 +29,13 @@ from shardforge.sql.session.state import SessionState
 T = TypeVar("T")
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
-"""A schema, column, object, function or table does not exist."""
+"""The SQLSTATEs for a schema, column, object, function or table that does not exist."""
 _COMMANDS: Final = frozenset({"transactionstmt", "variablesetstmt", "discardstmt", "unlistenstmt", "closeportalstmt"})
-"""Drivers and pools send these again and again, and nothing in them is bound."""
+"""The kinds of commands that are cached. Drivers and pools send them often, and nothing in them is bound."""
 
 
 def prepare_sent(session: SessionState, request: Request, statement: Statement) -> Prepared:
-    """A client's statement that `find` has not found, ready to run."""
+    """Prepare a client's statement that `find` has not found. If that fails, catch up with DDL and try again."""
     try:
         return _prepare_missing(session, request, checked(statement))
     except QueryError as error:
@@ -49,7 +49,7 @@ def prepare_sent(session: SessionState, request: Request, statement: Statement) 
 
 
 def prepare_shared(session: SessionState, request: Request, parsed: Callable[[], Statement]) -> Prepared:
-    """A statement that another one runs, or whose plan is outdated."""
+    """Prepare, through the cache, a statement that another one runs or whose plan is outdated."""
     found = find(session, request) or _prepare_missing(session, request, parsed())
     # The text of a part is that of the whole, so its tree could not be made again.
     return found.for_statement(parsed(), found.constants) if found.part else found
@@ -63,7 +63,7 @@ def prepare_unshared(
     columns: tuple[OutputColumn, ...] | None,
     variables: Variables | None,
 ) -> Prepared:
-    """A statement that does not go into the cache."""
+    """Prepare a statement whose plan does not go into the cache."""
 
     def make(recording: RecordingCatalog, path: tuple[str, ...]) -> Prepared:
         recording.dependencies.complete = is_planned(statement.node)  # a command's columns were not recorded
@@ -80,7 +80,7 @@ def prepare_unshared(
 
 
 def record(session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
-    """What `bind` makes over the session's catalog, and what it has read there."""
+    """Call `bind` over the session's catalog. Return its result, and what it has read from the catalog."""
 
     def make(catalog: RecordingCatalog, path: tuple[str, ...]) -> tuple[T, Dependencies]:
         return bind(BindEnvironment(catalog=catalog, search_path=path, settings=session.settings)), catalog.dependencies
@@ -101,7 +101,7 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
             if known := values_plans.find(session, statement.text, statement.marked, seen.scope):
                 session.instance.telemetry.plan_cache_hits_total += 1
                 return known
-    takes_long()  # a plan that is only tried would be thrown away after one slice
+    takes_long()  # a caller that cannot wait would throw the half-made plan away after one slice
     if names.shared is not None:
         with suppress(DatabaseError):  # the statement may name a temporary table
             prepared = _plan_once(session, request, statement, shared=True)
@@ -111,7 +111,10 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
 
 
 def _plan_once(session: SessionState, request: Request, statement: Statement, *, shared: bool) -> Prepared:
-    """Make the plan, or wait for whoever is making it. `shared`: as if the session had no temporary schema."""
+    """Make the plan, or wait for another session that is making the same one.
+
+    With `shared`, names are looked up as if the session had no temporary schema.
+    """
 
     def names() -> Names:
         own = session.names()
@@ -135,7 +138,7 @@ def _plan_once(session: SessionState, request: Request, statement: Statement, *,
 
 
 def _miss(session: SessionState, request: Request, statement: Statement, scope: object) -> tuple[object, str]:
-    """The key under which the statement's plan is expected, and why the cache has none that suits."""
+    """Return the key under which the statement's plan is expected, and the reason why no cached plan suits."""
     cache = session.instance.plans
     key = (request.lifts and statement.marked and values_plans.key(statement.marked, scope)) or request.text_key(scope)
     former: Dependencies | None = None
@@ -175,7 +178,7 @@ def _counted(
     reason: str,
     make: Callable[[RecordingCatalog, tuple[str, ...]], Prepared],
 ) -> Prepared:
-    """What `make` prepares over a recording of the catalog. A plan is counted under `reason`."""
+    """Call `make` over a recording of the catalog, and count the plan and its time under `reason`."""
     clock = session.instance.clock
     began_ns = clock.monotonic_ns()
     prepared = _recorded(session, names, catalog, make)
@@ -191,7 +194,7 @@ def _recorded(
     catalog: CatalogSnapshot,
     make: Callable[[RecordingCatalog, tuple[str, ...]], T],
 ) -> T:
-    """Call `make` with a recording of the catalog, and the search path."""
+    """Call `make` with a recording of the catalog and with the search path."""
     settings = session.settings
     recording = RecordingCatalog(catalog, names.scope)
     # The input functions of some types ask the settings for the catalog, as for '{t}'::regclass[].

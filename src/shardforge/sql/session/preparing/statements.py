@@ -38,7 +38,7 @@ TEXT = 25
 
 
 def kind_of(node: dict[str, Any]) -> str:
-    """The statement's kind: 'select', 'insert', ... or the parser's node name in lower case."""
+    """Return the statement's kind: 'select', 'insert' and so on, or else its node's name in lower case."""
     name = next(iter(node))
     return PLANNABLE.get(name, name.lower())
 
@@ -53,11 +53,10 @@ def prepare_statement(
     variables: Variables | None = None,
     inside: frozenset[tuple[int, str]] = frozenset(),
 ) -> Prepared:
-    """Bind and plan `statement`; one that is not a query is kept as it is, for the session to carry out.
+    """Bind and plan a statement. A command, such as SET, gets no plan: the session carries it out.
 
-    `inside`: the rules of which it is an action. `result_columns` describes the rows of a utility statement that has
-    some (SHOW, EXPLAIN, FETCH, EXECUTE).
-    Raises QueryError 42P18 for a parameter whose type nothing tells.
+    `result_columns` describes the rows of a command that has some (SHOW, EXPLAIN, FETCH, EXECUTE). `inside` names the
+    rules of which the statement is an action. Raises: 42P18 for a parameter whose type cannot be inferred.
     """
     kind = kind_of(statement.node)
     declared = tuple(declared_types)
@@ -98,7 +97,7 @@ def _rewritten(
     declared: tuple[int, ...],
     inside: frozenset[tuple[int, str]],
 ) -> Prepared:
-    """A statement in whose place the session carries out others."""
+    """Prepare a statement that rules replace with others."""
     catalog, settings = _recording(environment), environment.settings
 
     def make(node: dict[str, Any], types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared:
@@ -134,7 +133,7 @@ def planned(
     environment: BindEnvironment,
     declared_types: tuple[int, ...] = (),
 ) -> Prepared:
-    """A bound statement, ready to run."""
+    """Plan and compile a bound statement."""
     catalog, settings = _recording(environment), environment.settings
     plan_ = plan(bound, catalog, replica=settings.replica, off=settings.planner_off)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
@@ -167,7 +166,7 @@ def _recording(environment: BindEnvironment) -> RecordingCatalog:
 
 
 def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[list[int], dict[int, int]]:
-    """The types that a client has declared, and the domains among them, which stand for the types below."""
+    """Return the declared types with each domain replaced by its base type, and the domains by their places."""
     domains = {n: oid for n, oid in enumerate(declared) if oid in DOMAIN_OIDS}
     below = [
         type_below_domain(catalog, oid, "", array=False).oid
@@ -187,7 +186,10 @@ def is_planned(node: dict[str, Any]) -> bool:
 
 
 def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
-    """A query for the table and oid of each row of `UPDATE pg_constraint SET convalidated = false`; else None."""
+    """Recognize `UPDATE pg_constraint SET convalidated = false`, and return None for any other statement.
+
+    The result is a query for the table and the oid of each constraint that the UPDATE names.
+    """
     update = node.get("UpdateStmt")
     if update is None or update["relation"]["relname"] != "pg_constraint":
         return None
@@ -204,7 +206,7 @@ def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
-    """The query of DECLARE, EXPLAIN, CREATE TABLE AS and SELECT INTO, whose parameters are theirs."""
+    """Return the query inside DECLARE, EXPLAIN, CREATE TABLE AS or SELECT INTO. Its parameters are theirs."""
     name, inner = next(iter(node.items()))
     if name == "SelectStmt" and "intoClause" in inner:
         return {name: {key: value for key, value in inner.items() if key != "intoClause"}}
@@ -213,7 +215,7 @@ def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def check_parameter_count(prepared: Prepared, given: int) -> None:
-    """08P01 unless `given` parameters are what the statement takes."""
+    """Raise 08P01 unless the statement takes exactly `given` parameters."""
     required = len(prepared.parameter_types)
     if given != required:
         raise QueryError(

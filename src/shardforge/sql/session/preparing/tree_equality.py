@@ -1,4 +1,4 @@
-"""Whether a bound tree with parameters means, for given values, what another tree with constants in their places means.
+"""Checks that a bound tree with parameters means, for given values, the same as a tree with constants in their places.
 
 Both trees were bound from the same text, so they have the same shape and the same column ids. The binder folds
 conversions of constants and leaves those of parameters; a constant is therefore compared with the conversion's value,
@@ -23,7 +23,7 @@ INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on 
 
 @dataclass(slots=True)
 class Comparison:
-    """Two trees compared. `equal` is False when they differ in more than constants and parameters."""
+    """The result of comparing two trees. `equal` is False if they differ in more than constants and parameters."""
 
     params: Sequence[Any]
     equal: bool = True
@@ -34,7 +34,7 @@ class Comparison:
 
 
 def compare(exact: Any, general: Any, params: Sequence[Any]) -> Comparison:
-    """Compare a tree with the one that has parameters, of these values, for some of its constants."""
+    """Compare the `exact` tree with the `general` one, whose parameters have the values `params`."""
     made = Comparison(params)
     made.equal = _compare(exact, general, made)
     return made
@@ -67,14 +67,14 @@ def _compare(exact: Any, general: Any, made: Comparison) -> bool:
 
 
 def _blame(general: Any, made: Comparison) -> bool:
-    """Note the parameters under a node that has no counterpart; False when there are none."""
+    """Note the parameters below a node that has no counterpart. Return False if there are none."""
     indexes = {node.index for node in walk.nodes(general) if isinstance(node, tree.Param)}
     made.different |= indexes
     return bool(indexes)
 
 
 def folded(general: Any, conversions: Sequence[tree.Expression], first: int, limits: Mapping[int, int]) -> Any:
-    """The tree with a parameter for each of the conversions, numbered from `first`.
+    """Return the tree with a parameter for each of the conversions, numbered from `first`.
 
     `limits` has the values of the parameters that are counts of LIMIT. Each of these is converted to a bigint.
     """
@@ -104,7 +104,7 @@ def _is_value(exact: tree.Const, general: Any, params: Sequence[Any]) -> bool:
 
 
 def _value(expression: Any, params: Sequence[Any]) -> Any:
-    """The value of a parameter or a conversion of one, by the same functions that fold a constant."""
+    """Compute a parameter or a conversion of one, by the same functions that fold a constant."""
     match expression:
         case tree.Param(index=index):
             return params[index]
@@ -125,4 +125,4 @@ def _value(expression: Any, params: Sequence[Any]) -> Any:
 
 
 class _NotConstantError(Exception):
-    """An expression that is more than a conversion."""
+    """The expression is more than a conversion of a parameter."""

@@ -1,4 +1,4 @@
-"""Plans shared by statements that differ only in the rows of their long VALUES.
+"""Makes one plan for all statements that differ only in the rows of their long VALUES.
 
 Such a statement is known by its text without those rows, and by the forms of the cells (`parse.long_values`). Its plan
 takes the cells of each list as one parameter.
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 
 def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
-    """The key of the statement's plan; None if it can share none."""
+    """Return the key of the statement's plan, or None if it cannot share one."""
     template = marked.template()
     return None if template is None else (template, scope)
 
 
 def find(session: SessionState, text: str, marked: Marked, scope: object) -> Prepared | None:
-    """The statement by the plan of an earlier one, if there is one and it can read these cells."""
+    """Return the statement with the plan of an earlier one, if there is such a plan and it can read these cells."""
     known = session.instance.plans.plans.get(key(marked, scope))
     if known is None or not session.is_fresh(known):
         return None
@@ -43,7 +43,7 @@ def find(session: SessionState, text: str, marked: Marked, scope: object) -> Pre
 def prepare(
     session: SessionState, statement: Statement, marked: Marked, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared | None:
-    """The statement with its cells as parameters, and cached so; None when it cannot be. Raises as binding does."""
+    """Plan and cache the statement with its cells as parameters, or return None. Raises the errors of binding."""
     settings, shared = session.settings, key(marked, catalog.dependencies.scope)
     if shared is None or rules_for(catalog, statement.node, path, replica=settings.replica) is not None:
         return None

@@ -1,4 +1,4 @@
-"""Stale reads: what `shardforge.as_of_system_time` means.
+"""Reads of the past: the meaning of the setting `shardforge.as_of_system_time`.
 
 The setting is "" (off), a negative interval ('-10s') or a timestamp. A transaction that begins while it is set is read
 only and sees the database as it was then, at one timestamp of the oracle. PostgreSQL's grammar has no place for
@@ -27,9 +27,10 @@ NAME = "shardforge.as_of_system_time"
 
 
 def moment_of(settings: Settings, *, serves: bool) -> Callable[[Timeline, Timestamp], Timestamp]:
-    """The setting as `Coordinator.begin_at` takes it. Raises 22007 for no timestamp.
+    """Turn the setting into the function by which `Coordinator.begin_at` finds the timestamp.
 
-    An interval counts from the cluster's time, because this node's clock may be wrong.
+    An interval counts back from the cluster's time, because this node's clock may be wrong. Raises: 22007 for a text
+    that is neither an interval nor a timestamp, and 0A000 unless the node `serves` strong reads.
     """
     text = settings.as_of
     if not serves:
@@ -50,7 +51,7 @@ def _since_1970(moment: int, text: str) -> int:
 
 
 def check_tables(catalog: CatalogStore, prepared: Prepared, timestamp: Timestamp) -> None:
-    """0A000 when a table of the statement had another definition at the timestamp, or none."""
+    """Raise 0A000 if a table of the statement had another definition at the timestamp, or did not exist."""
     changed = catalog.redefined
     for table, _, name in prepared.locks:
         if changed.get(table, 0) > timestamp:

@@ -1,4 +1,4 @@
-"""Rows that damaged files have taken, in words: `shardforge.skip_damaged` reads past them and tells of each gap."""
+"""Warns a client of the rows that it misses when `shardforge.skip_damaged` lets its reads pass damaged files."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ class GapNotices:
         self._settings = settings
         self._catalog = catalog
         self._notice = notice
-        self._told_lost = False
+        self._has_warned_of_losses = False
 
     def pass_over(self, transaction: Transaction) -> None:
-        """Have a transaction read past damaged files. The first one of a session tells of lost commits as well."""
-        transaction.passes_gap = self._tell
-        if not self._told_lost:
-            self._told_lost = True
-            self._tell_lost()
+        """Let a transaction read past damaged files. For the session's first one, also warn of lost commits."""
+        transaction.passes_gap = self._warn_of_gap
+        if not self._has_warned_of_losses:
+            self._has_warned_of_losses = True
+            self._warn_of_losses()
 
-    def _tell(self, gap: Gap) -> None:
-        """Have the client told which rows are missing."""
+    def _warn_of_gap(self, gap: Gap) -> None:
+        """Warn the client of one gap, and name the rows on both sides of it if they are known."""
         number = table_finder(self._catalog().tables())(gap.start)
         table = next((table for table in self._catalog().tables() if table.id == number), None)
         if table is None:
@@ -53,7 +53,7 @@ class GapNotices:
             )
             return
         limits = [
-            f"{word} {self._shown(table, row)}"
+            f"{word} {self._key_text(table, row)}"
             for word, row in (("after", gap.before), ("before", gap.after))
             if row is not None and row[0][: len(gap.start) // 2] == gap.start[: len(gap.start) // 2]
         ]
@@ -63,8 +63,8 @@ class GapNotices:
         where = " and ".join(limits) if limits else "which ones is not known"
         self._notice("WARNING", "XX001", f'rows of table "{table.name}" could not be read{placed}: {where}')
 
-    def _tell_lost(self) -> None:
-        """Have the client told of definitions and commits that are lost, and which rows of its database lack them."""
+    def _warn_of_losses(self) -> None:
+        """Warn the client of lost definitions and commits, and name the rows of its database that lack changes."""
         lost = self._instance.catalog.lost
         for what in (*lost.get(0, ()), *lost.get(self._catalog().database.id, ())):
             self._notice("WARNING", "XX001", what)
@@ -79,7 +79,7 @@ class GapNotices:
                 table = tables.get(table_of(key))
                 if table is not None:
                     with suppress(ValueError, IndexError, TypeError, DatabaseError):  # the row may be damaged
-                        shown = "a deleted one" if value is None else self._shown(table, (key, value))
+                        shown = "a deleted one" if value is None else self._key_text(table, (key, value))
                         rows.setdefault(table.name, []).append(shown)
             for name, some in rows.items():
                 self._notice(
@@ -88,7 +88,8 @@ class GapNotices:
                     f'rows of table "{name}" lack changes that are lost: {", ".join(some)}',
                 )
 
-    def _shown(self, table: Table, row: Row) -> str:
+    def _key_text(self, table: Table, row: Row) -> str:
+        """Return the primary key of a stored row, as text for a message."""
         positions = stored_positions(table)
         values = row_codec(table).decode(row[1])
         key = [part.column_id for part in table.indexes[0].columns]

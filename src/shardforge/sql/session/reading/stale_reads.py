@@ -1,9 +1,10 @@
-"""Sessions that read older data: follower reads, and those of a standby, which is a node without a majority.
+"""Sessions that read older data: follower reads, and the reads of a standby, which is a node without a majority.
 
-Both are read only. On a standby, a session may have a consistency level that accepts no old data. A
-statement takes the newest closed timestamp, together with the catalog of that timestamp and without waiting
-in between; what has allocated one earlier (a REPEATABLE READ transaction, a block with a cursor open) keeps both.
-Invariant: a statement over tables reads at a timestamp with the schema of that timestamp, and none reads strongly.
+Both are read only. On a standby, a session's consistency level may forbid old data, and its reads are then refused. A
+statement takes the newest closed timestamp and the catalog of that timestamp, without waiting in between. A REPEATABLE
+READ transaction, or a block with an open cursor, keeps both for its later statements.
+
+Invariant: a statement reads tables at a closed timestamp, with the definitions that they had at that timestamp.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from shardforge.txn.coordinator import Isolation, Transaction
 
 
 class Stream:
-    """The batches of a query, known to be open until they are all taken or given up."""
+    """The batches of a query. `open` is true until they have all been taken, or were given up."""
 
     def __init__(self, batches: AsyncGenerator[list[Row], None]) -> None:
         self._batches = batches
@@ -38,7 +39,7 @@ class Stream:
             raise
 
     async def aclose(self) -> None:
-        """Give up the rest."""
+        """Give up the remaining batches."""
         self.open = False
         await self._batches.aclose()
 
@@ -48,8 +49,9 @@ class StaleReading:
 
     def __init__(self, instance: Instance, settings: Settings, catalog: Callable[[], CatalogSnapshot]) -> None:
         self.schema: CatalogSnapshot | None = None
-        """The catalog of a timestamp that the transaction keeps; None: statements are bound to the current one."""
-        self._allocated: CatalogSnapshot | None = None
+        """The catalog of the timestamp that the transaction keeps. With None, the current catalog is used."""
+        self._catalog_at_timestamp: CatalogSnapshot | None = None
+        """The catalog at the moment when the transaction took its timestamp."""
         self._streams: WeakSet[Stream] = WeakSet()
         assert instance.stale_store is not None, "its instance is for stale reads"
         self._store = instance.stale_store
@@ -72,13 +74,13 @@ class StaleReading:
     # ---- statements ------------------------------------------------------------------------------
 
     def look(self, transaction: Transaction | None) -> None:
-        """A statement comes: the catalog that it is bound to is the newest that can be read."""
+        """Advance to the newest closed timestamp before a statement is bound, unless the transaction keeps its own."""
         self._store.wanted()
         self._store.advance()
-        if transaction is None or not self._keeps(transaction):
+        if transaction is None or not self._keeps_timestamp(transaction):
             self.schema = None
 
-    def _keeps(self, transaction: Transaction) -> bool:
+    def _keeps_timestamp(self, transaction: Transaction) -> bool:
         """Whether the transaction's next statement reads at the same timestamp as its last one."""
         if not transaction.snapshot:
             return False
@@ -86,7 +88,7 @@ class StaleReading:
         return repeats or any(one.open for one in self._streams)
 
     def check(self, prepared: Prepared) -> None:
-        """Nothing is written; on a standby, tables are read only by those who accept stale reads."""
+        """Raise 25006 for a statement that writes, and 57P03 if a standby's data is too old for the session."""
         if prepared.kind != "select":
             detail = "This node cannot reach a majority of the cluster."
             raise TransactionError(
@@ -99,7 +101,7 @@ class StaleReading:
             self._check_standby()
 
     def check_names(self) -> None:
-        """A name was not found. Raises 57P03 where the session accepts no catalog as old as a standby's."""
+        """Raise 57P03 if a standby's catalog is too old for the session. Call this when a name was not found."""
         if self._instance.standby:
             self._check_standby()
 
@@ -114,34 +116,35 @@ class StaleReading:
             )
 
     def try_ready(self) -> bool:
-        """Whether a statement of one key may be answered outside a transaction, at the timestamp of this moment."""
+        """Whether a read of one key may be answered outside a transaction, at the present closed timestamp."""
         return not self._instance.standby and self._store.ready(self._age_us_max())
 
     async def begin_statement(
         self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]
     ) -> Prepared:
-        """Allocate what the statement reads at, which is bound again if the catalog of that time is another.
+        """Take the statement's timestamp, and return the statement as bound to the catalog of that timestamp.
 
-        Raises ConsensusError 57P03 when there is nothing that it accepts.
+        Raises: 57P03 if no closed timestamp is recent enough for the session.
         """
         if not prepared.locks:
             return prepared
-        if self._keeps(transaction):
-            self.schema = self._allocated
+        if self._keeps_timestamp(transaction):
+            self.schema = self._catalog_at_timestamp
             return refreshed(prepared)
         transaction.begin_statement()
         self.schema = None
         if not self._instance.standby:  # nothing newer will come, and `check` has looked at the age
             await self._wait()
-        # Nothing is awaited from here on that has to wait: timestamp and catalog are of one moment.
+        # Nothing below really waits, so the timestamp and the catalog are of the same moment.
         prepared = refreshed(prepared)
         await transaction.read_timestamp()
-        self._allocated = self._catalog()
+        self._catalog_at_timestamp = self._catalog()
         if transaction.isolation is not Isolation.READ_COMMITTED:
-            self.schema = self._allocated
+            self.schema = self._catalog_at_timestamp
         return prepared
 
     async def _wait(self) -> None:
+        """Wait for a closed timestamp that is recent enough. Raises: 57P03 if none comes."""
         if await self._store.wait_ready(self._age_us_max()):
             return
         if not self._store.whole:
@@ -156,12 +159,15 @@ class StaleReading:
         )
 
     def stream(self, batches: AsyncGenerator[list[Row], None]) -> Stream:
-        """The batches of the statement that has just begun."""
+        """Wrap the batches of the statement that has just begun.
+
+        The transaction keeps its timestamp while they are open.
+        """
         stream = Stream(batches)
         self._streams.add(stream)
         return stream
 
     def ended(self) -> None:
-        """The transaction has ended."""
-        self.schema = self._allocated = None
+        """Forget the catalog and the streams of a transaction that has ended."""
+        self.schema = self._catalog_at_timestamp = None
         self._streams.clear()

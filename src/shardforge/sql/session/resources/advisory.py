@@ -1,8 +1,9 @@
-"""Advisory locks: locks on numbers, that a session holds until it gives them back, or its transaction until it ends.
+"""A session's advisory locks, which are locks on numbers that the application chooses.
 
-The controller's lock table (`cluster.advisory_table`) knows only sessions as holders, so what a session holds never
-stands in its own way, whoever of the two holds it. A session's locks are counted, and survive rollbacks; a
-transaction's are not, and those taken since a savepoint are rolled back with it.
+A lock belongs to the session until it is unlocked, or to the transaction until that ends. The session's locks are
+counted, and survive a rollback. The transaction's are not counted, and ROLLBACK TO releases those taken since the
+savepoint. The controller's table (`shared.advisory_table`) knows only the session as the holder of both kinds, so they
+never conflict with each other.
 
 Source: PostgreSQL 15, chapter 13.3.5; src/backend/utils/adt/lockfuncs.c.
 """
@@ -33,13 +34,15 @@ class SessionLocks:
         self._client = session.instance.advisory
         self._held = session.advisory_holds
         self.transactional: list[tuple[bytes, bool]] = []
-        """The transaction's locks, as (key, shared), in the order in which it was taken."""
+        """The transaction's locks, as (key, shared), in the order in which they were taken."""
         self.journal: list[tuple[bytes, bool, int]] = []
         """How the session's own counts have changed in this transaction, as (key, shared, by how much)."""
-        self._asked: bytes | None = None
+        self._requested_key: bytes | None = None
+        """The key that the session is asking the controller for at this moment."""
         self._keepers = 0
-        self._kept: dict[bytes, None] = {}
-        """The locks that were given back during `keep`."""
+        """How many calls of `keep` are still in force."""
+        self._delayed: dict[bytes, None] = {}
+        """The keys whose release the table has not been told yet, because of `keep` or of an open request."""
 
     def _key(self, number: tuple[int, int, int]) -> bytes:
         return Tag(self._session.catalog.database.id, *number).packed()
@@ -47,7 +50,7 @@ class SessionLocks:
     # ---- taking ----------------------------------------------------------------------------------
 
     def acquire(self, number: tuple[int, int, int], *, shared: bool, transactional: bool, waits: bool) -> bool:
-        """Take a lock amid an expression, or only try it. `number`: classid, objid, objsubid.
+        """Take a lock from inside an expression, or only try it. `number` is (classid, objid, objsubid).
 
         Raises: 53200; 40P01, 55P03 as row locks do; 57P03 without a controller.
         """
@@ -60,8 +63,9 @@ class SessionLocks:
         return granted
 
     async def _ask(self, key: bytes, *, shared: bool, transactional: bool, waits: bool) -> bool:
+        """Ask the controller for a lock that could not be granted at once."""
         session, client, strength = self._session, self._client, _STRENGTHS[shared]
-        self._asked = key
+        self._requested_key = key
         try:
             if waits:
                 txn, timeout_ms = session.transaction().id, session.settings.lock_timeout_ms
@@ -72,10 +76,11 @@ class SessionLocks:
             self._note(key, shared=shared, transactional=transactional)
             return True
         finally:
-            self._asked = None
-            self._relax_kept()
+            self._requested_key = None
+            self._release_delayed()
 
     def _note(self, key: bytes, *, shared: bool, transactional: bool) -> None:
+        """Record a lock that was granted, as the transaction's or as the session's."""
         holds = self._held.get(key)
         if holds is None:
             holds = self._held[key] = AdvisoryHold()
@@ -87,10 +92,10 @@ class SessionLocks:
             holds.transactional.add(shared)
             self.transactional.append((key, shared))
 
-    # ---- giving back -----------------------------------------------------------------------------
+    # ---- releasing -------------------------------------------------------------------------------
 
     def release(self, number: tuple[int, int, int], *, shared: bool) -> bool:
-        """Give back a lock of the session once; False, with a warning, when it has none."""
+        """Release one count of a lock of the session. If it has none, warn the client and return False."""
         key = self._key(number)
         holds = self._held.get(key)
         if holds is None or not holds.counts[shared]:
@@ -101,11 +106,11 @@ class SessionLocks:
         self.journal.append((key, shared, -1))
         self._session.has_lasting_effects = True
         self._relax(key, holds)
-        self._settle()
+        self._await_controller()
         return True
 
     def take_back(self, first: int, last: int) -> None:
-        """Give back what a part of the journal took: the statement that took it has been run again."""
+        """Release the locks that a part of the journal has taken, because their statement has run again."""
         taken: Counter[tuple[bytes, bool]] = Counter()
         for key, shared, change in self.journal[first:last]:
             taken[key, shared] += change
@@ -117,38 +122,39 @@ class SessionLocks:
                 self._relax(key, holds)
 
     def release_all(self) -> None:
-        """Give back all locks of the session; its transaction keeps its own."""
+        """Release all locks of the session. The locks of its transaction stay."""
         if self._held:
-            self._forget_counts()
-            self._settle()
+            self._release_counted()
+            self._await_controller()
 
-    def _settle(self) -> None:
+    def _await_controller(self) -> None:
+        """Wait until the controller knows of the locks that were released."""
         if self._client.unsettled() is not None:
             wait_here(self._client.settle())
 
-    def _forget_counts(self) -> None:
+    def _release_counted(self) -> None:
         for key in each(list(self._held)):
             holds = self._held[key]
             holds.counts = {True: 0, False: 0}
             self._relax(key, holds)
 
     def mark(self) -> int:
-        """Where a savepoint is."""
+        """Return the position that `rollback_to` takes for a savepoint made now."""
         return len(self.transactional)
 
     async def rollback_to(self, mark: int) -> None:
-        """Give back what the transaction has taken since a savepoint; 0: all. No cancellation keeps any of it."""
+        """Release the transaction's locks since a mark, or all for 0. They are released even if this is cancelled."""
         if len(self.transactional) <= mark:
             return
         try:
             while len(self.transactional) > mark + ROWS:
-                self._give_back(len(self.transactional) - ROWS)
+                self._release_since(len(self.transactional) - ROWS)
                 await yield_now()
         finally:
-            self._give_back(mark)
+            self._release_since(mark)
         await self._client.settle()
 
-    def _give_back(self, mark: int) -> None:
+    def _release_since(self, mark: int) -> None:
         while len(self.transactional) > mark:
             key, shared = self.transactional.pop()
             holds = self._held[key]
@@ -156,38 +162,38 @@ class SessionLocks:
             self._relax(key, holds)
 
     async def leave(self) -> None:
-        """The session ends, after its transaction."""
+        """Release the locks of a session that ends. Its transaction has ended before."""
         try:
-            await run_preemptible(self._forget_counts)
-        finally:  # a cancellation keeps none
-            self._forget_counts()
+            await run_preemptible(self._release_counted)
+        finally:  # the rest is released also after a cancellation
+            self._release_counted()
 
     def keep(self) -> Callable[[], None]:
-        """Let nobody else have the session's locks before the result is called.
+        """Delay every release of the session's locks until the returned function is called.
 
-        The next holder counts on seeing what goes on in the background: an undecided commit, or the drop of temporary
-        tables.
+        The next holder of a lock must see the result of what goes on in the background: an undecided commit, or the
+        drop of temporary tables.
         """
         self._keepers += 1
-        return self._let_go
+        return self._end_keeping
 
-    def _let_go(self) -> None:
+    def _end_keeping(self) -> None:
         self._keepers -= 1
-        self._relax_kept()
+        self._release_delayed()
 
-    def _relax_kept(self) -> None:
-        kept, self._kept = self._kept, {}
+    def _release_delayed(self) -> None:
+        kept, self._delayed = self._delayed, {}
         for key in kept:
             self._relax(key, self._held.get(key) or AdvisoryHold())
 
     def _relax(self, key: bytes, holds: AdvisoryHold) -> None:
-        """Hold in the table what is still held."""
+        """Weaken or release a lock in the controller's table, to match what the session still holds."""
         if holds.holds(shared=False):
             return
         shared = holds.holds(shared=True)
         if not shared:
             self._held.pop(key, None)
-        if self._keepers or key == self._asked:  # to give that one back would withdraw the request
-            self._kept[key] = None
+        if self._keepers or key == self._requested_key:  # to release that key now would withdraw the open request
+            self._delayed[key] = None
         else:
             self._client.set_back(self._number, key, LockStrength.SHARE if shared else None)

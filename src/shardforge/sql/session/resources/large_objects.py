@@ -1,7 +1,7 @@
 """A session's large objects: the functions lo_*, and the descriptors that they open.
 
-A descriptor lives as long as its transaction, or as what has opened it: ROLLBACK TO closes those that were opened since
-the savepoint. One that only reads sees the object as it was when it was opened.
+A descriptor is closed when its transaction ends, and ROLLBACK TO closes those that were opened since the savepoint.
+A descriptor that only reads sees the object as it was when it was opened.
 Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c, src/backend/storage/large_object/inv_api.c.
 """
 
@@ -42,13 +42,13 @@ VALUE_MAX: Final = (1 << 30) - 5
 
 
 @dataclass(slots=True)
-class _Opened:
-    """A descriptor."""
+class _Descriptor:
+    """An open descriptor of a large object."""
 
     oid: int
     writes: bool
     view: ReadView
-    """One that writes shares the snapshot of each statement."""
+    """The snapshot that it reads. A descriptor that writes uses the snapshot of each statement."""
     position: int = 0
 
 
@@ -59,18 +59,18 @@ class LargeObjects:
         self._session = session
         self._known: LargeObjectStore | None = None
         self._next = 0
-        self.opened: dict[int, _Opened] = {}
+        self.opened: dict[int, _Descriptor] = {}
 
     # ---- where they are --------------------------------------------------------------------------
 
     @property
     def _access(self) -> Access | None:
-        """The limits of the user; None: there are none."""
+        """The rights of the user, or None if nothing limits the user."""
         session = self._session
         return None if session.settings.show("lo_compat_privileges") == "on" else session.access
 
     async def store(self, mode: TableLockMode) -> LargeObjectStore:
-        """The database's large objects, locked as a statement locks its tables; made when there are none yet."""
+        """Lock the two tables of the database's large objects, and return their store. They are made on first use."""
         session = self._session
         if session.stale is not None:
             raise unsupported("large objects on a node that only reads old data")
@@ -86,7 +86,7 @@ class LargeObjects:
         return self._known
 
     async def _make_tables(self) -> None:
-        """Make the two tables in a transaction of their own: they stay, whatever becomes of this one."""
+        """Make the two tables in a transaction of their own, so that they stay if the session's is rolled back."""
         session, catalog = self._session, self._session.instance.catalog
         owner = LockOwner()
         await catalog.locks.acquire(owner, PG_TOAST, TableLockMode.ACCESS_EXCLUSIVE)
@@ -110,7 +110,7 @@ class LargeObjects:
         return self._session.transaction()
 
     async def _writable(self, oid: int) -> tuple[LargeObjectStore, LargeObject]:
-        """An object that nobody else changes meanwhile. Raises: 42704."""
+        """Lock an object against other writers, and return it with its store. Raises: 42704."""
         store = await self.store(TableLockMode.ROW_EXCLUSIVE)
         found = await store.locked(self._transaction(), oid)
         if found is None:
@@ -120,7 +120,7 @@ class LargeObjects:
     # ---- objects ---------------------------------------------------------------------------------
 
     async def create(self, oid: int) -> int:
-        """Make an empty object, under a new oid for 0. Raises: 23505."""
+        """Make an empty object and return its oid. For oid 0 a new one is chosen. Raises: 23505."""
         session, transaction = self._session, self._transaction()
         store = await self.store(TableLockMode.ROW_EXCLUSIVE)
         wanted = oid or await session.instance.catalog.new_oid()
@@ -150,7 +150,7 @@ class LargeObjects:
         return 1
 
     async def get(self, oid: int, offset: int = 0, length: int | None = None) -> bytes:
-        """Data of an object. Raises: 42704, 42501, 22023, 54000."""
+        """Read data from an object. Raises: 42704, 42501, 22023, 54000."""
         if length is not None and length < 0:
             raise QueryError("requested length cannot be negative", "22023")
         store, transaction = await self.store(TableLockMode.ACCESS_SHARE), self._transaction()
@@ -191,7 +191,7 @@ class LargeObjects:
     # ---- descriptors -----------------------------------------------------------------------------
 
     async def open(self, oid: int, mode: int) -> int:
-        """A new descriptor. Raises: 22023, 42704, 42501."""
+        """Open an object, and return the number of the new descriptor. Raises: 22023, 42704, 42501."""
         if not mode & (WRITES | READS):
             raise QueryError(f"invalid flags for opening a large object: {mode}", "22023")
         writes = bool(mode & WRITES)
@@ -203,10 +203,10 @@ class LargeObjects:
             found.require(self._access, "w")
         view = ReadView(transaction, None if writes else await transaction.read_timestamp())
         number = next(number for number in range(len(self.opened) + 1) if number not in self.opened)
-        self.opened[number] = _Opened(oid, writes, view)
+        self.opened[number] = _Descriptor(oid, writes, view)
         return number
 
-    def _find(self, number: int, *, writes: bool = False) -> _Opened:
+    def _find(self, number: int, *, writes: bool = False) -> _Descriptor:
         found = self.opened.get(number)
         if found is None:
             raise QueryError(f"invalid large-object descriptor: {number}", "42704")
@@ -215,7 +215,7 @@ class LargeObjects:
         return found
 
     async def close(self, number: int) -> int:
-        """Forget a descriptor. Raises: 42704."""
+        """Close a descriptor. Raises: 42704."""
         self._find(number)
         self._forget(number)
         return 0
@@ -224,7 +224,7 @@ class LargeObjects:
         self.opened.pop(number).view.close()
 
     async def read(self, number: int, length: int) -> bytes:
-        """The next bytes. Raises: 42704."""
+        """Read the next bytes at the descriptor's position. Raises: 42704."""
         opened, store = self._find(number), await self.store(TableLockMode.ACCESS_SHARE)
         with opened.view:
             data = await store.read(self._transaction(), opened.oid, opened.position, min(length, VALUE_MAX))
@@ -232,7 +232,7 @@ class LargeObjects:
         return data
 
     async def write(self, number: int, data: bytes) -> int:
-        """Write at the descriptor's place. Raises: 42704, 55000."""
+        """Write at the descriptor's position. Raises: 42704, 55000."""
         opened = self._find(number, writes=True)
         store, _ = await self._writable(opened.oid)
         await self._write(store, opened.oid, opened.position, data)
@@ -240,7 +240,7 @@ class LargeObjects:
         return len(data)
 
     async def seek(self, number: int, offset: int, whence: int) -> int:
-        """Move to a place from the beginning (0), from here (1) or from the end (2). Raises: 42704, 22023."""
+        """Move by `offset` from the beginning (`whence` 0), the position (1) or the end (2). Raises: 42704, 22023."""
         opened = self._find(number)
         if whence not in (0, 1, 2):
             raise QueryError(f"invalid whence setting: {whence}", "22023")
@@ -255,7 +255,7 @@ class LargeObjects:
         return offset
 
     async def tell(self, number: int) -> int:
-        """Where the descriptor is. Raises: 42704."""
+        """Return the descriptor's position. Raises: 42704."""
         return self._find(number).position
 
     async def truncate(self, number: int, length: int) -> int:
@@ -268,7 +268,7 @@ class LargeObjects:
         return 0
 
     def close_since(self, before: frozenset[int]) -> None:
-        """Close the descriptors that were opened since there were only those of `before`; none: all."""
+        """Close all descriptors except those whose numbers are in `before`."""
         for number in [number for number in self.opened if number not in before]:
             self._forget(number)
 

@@ -1,7 +1,7 @@
-"""A session's temporary objects: they are in a schema of its own, and go with it.
+"""A session's temporary objects, which lie in a schema of its own and are dropped when the session ends.
 
-Sessions do not wait for that: whoever has left is gone at once. The controller drops what the sessions of a dead
-process have left.
+The session does not wait for the drop: another session does it in the background. The controller drops the schemas that
+the sessions of a dead process have left.
 """
 
 from __future__ import annotations
@@ -23,9 +23,12 @@ from shardforge.txn.store import Store
 
 TRIES: Final = 10
 PAUSE_SECONDS: Final = 1.0
-"""Between them: longer than most elections take."""
+"""The pause between two tries to drop a schema. It is longer than most elections take."""
 UNLOCK_SECONDS: Final = 5.0
-"""The drop may wait for a session that waits for the advisory locks, and no search for deadlocks sees that."""
+"""The longest time for which an ended session's advisory locks wait for the drop.
+
+The drop may itself wait for a session that waits for these locks, and the search for deadlocks cannot see that.
+"""
 
 log = logging.getLogger("shardforge.catalog")
 
@@ -38,12 +41,12 @@ class Dropper(Protocol):
 
 
 def schema_of(session: SessionState) -> str:
-    """The name of the session's temporary schema; "" when it has none."""
+    """Return the name of the session's temporary schema, or "" if it has none."""
     return f"{TEMPORARY_PREFIX}{session.process_id}" if oid_of(session, committed=False) else ""
 
 
 def oid_of(session: SessionState, *, committed: bool) -> int:
-    """The oid of the session's temporary schema; 0 when it has none. `committed`: before its transaction."""
+    """Return the oid of the session's temporary schema, or 0. With `committed`, uncommitted DDL is ignored."""
     before = session.instance.catalog.snapshot_of(session.database_id)
     if session.instance.is_stale or before is None:
         return 0
@@ -54,7 +57,7 @@ def oid_of(session: SessionState, *, committed: bool) -> int:
 
 @contextmanager
 def silently(session: SessionState) -> Iterator[None]:
-    """Tell the client nothing meanwhile. PostgreSQL does not say what goes with a temporary object."""
+    """Drop the session's notices meanwhile. PostgreSQL does not report what goes with a temporary object."""
     before, session.muted = session.muted, True
     try:
         yield
@@ -63,7 +66,7 @@ def silently(session: SessionState) -> Iterator[None]:
 
 
 async def discard(session: SessionState, execute: Callable[[str], Awaitable[object]]) -> None:
-    """DISCARD TEMP: drop them in the session's transaction."""
+    """Run DISCARD TEMP: drop the temporary objects in the session's transaction."""
     name = schema_of(session)
     if name:
         with silently(session), session.settings.acting_as(session.catalog.role_by_id(SUPERUSER)):  # the schema's owner
@@ -94,7 +97,10 @@ async def _drop_own(session: SessionState, new_session: Callable[..., Dropper], 
 
 
 def look_after_orphans(instance: Instance, store: Store, new_session: Callable[..., Dropper]) -> None:
-    """Keep new sessions from the temporary schemas of dead processes, and drop these while this is the controller."""
+    """Deal with the temporary schemas that dead processes have left.
+
+    No new session gets a process id that names one of them. They are dropped while this process is the controller.
+    """
     peers, died = instance.catalog.peers, asyncio.Event()
     instance.process_ids.reserved.update(schema.temporary_session for _, schema in _all_schemas(instance))
     peers.on_death.append(lambda _incarnation: died.set())
@@ -116,18 +122,18 @@ def look_after_orphans(instance: Instance, store: Store, new_session: Callable[.
 
 
 def _all_schemas(instance: Instance) -> list[tuple[str, Schema]]:
-    """The temporary schemas of all processes, each with its database."""
+    """Return the temporary schemas of all processes, each with the name of its database."""
     catalog = instance.catalog
     names = [database.name for database in catalog.databases()]
     return [(name, schema) for name in names for schema in catalog.current(name).schemas() if schema.temporary_session]
 
 
 async def _drop(instance: Instance, new_session: Callable[..., Dropper], database: str, name: str) -> bool:
-    """Drop the schema of an ended session, in a new session of its owner, the first superuser; False: it stays."""
+    """Drop an ended session's schema in a new session of its owner, the first superuser. Return whether it is gone."""
     failure: DatabaseError | None = None
     for _ in range(TRIES):
         if instance.catalog.database_named(database) is None:
-            return True  # it is gone, with all that was in it
+            return True  # the database was dropped, and the schema with it
         owner = instance.catalog.current(database).role_by_id(SUPERUSER)
         assert owner is not None, "the first role cannot be dropped"
         session = new_session(instance, user=owner.name, database=database)
@@ -140,7 +146,7 @@ async def _drop(instance: Instance, new_session: Callable[..., Dropper], databas
         finally:
             await session.close()
             if (task := asyncio.current_task()) is not None and task.cancelling():
-                raise asyncio.CancelledError  # a commit answers its cancellation with its outcome
+                raise asyncio.CancelledError  # a cancelled commit returns its outcome, and does not raise this
         await instance.clock.sleep(PAUSE_SECONDS)
     log.warning("the temporary tables of a session that has ended stay for now: %s", failure)
     return False

@@ -1,4 +1,4 @@
-"""Rows taken a few at a time: cursors of DECLARE and named portals, which share their names."""
+"""Cursors, from which a client fetches a few rows at a time. Both DECLARE and named portals make them."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ class RowSource:
         self.exhausted = False
 
     async def begin(self) -> None:
-        """Read the first rows ahead."""
+        """Read the first batch ahead. An error is kept for the first fetch."""
         try:
             first = await anext(self._batches, None)
-        except DatabaseError as error:  # whoever fetches rows is told
+        except DatabaseError as error:
             self._failure = error
         else:
             self._batch = first or []
 
     async def some(self, most: int) -> list[Row]:
-        """The next rows of one batch, `most` at most; none at the end."""
+        """Return up to `most` rows, all from one batch. Return no rows only at the end."""
         if self._failure is not None:
             raise self._failure
         while self._at == len(self._batch) and not self.exhausted:
@@ -50,17 +50,17 @@ class RowSource:
         return rows
 
     async def close(self) -> None:
-        """Give up what the stream holds."""
+        """Close the stream, and drop the rows that were not fetched."""
         self._batch, self._at, self.exhausted = [], 0, True
         await _close(self._batches)
 
 
 class Cursor:
-    """A cursor of DECLARE, or a portal that the protocol has named: each side reads on where the other stopped.
+    """A cursor of DECLARE, or a named portal. FETCH and the protocol's Execute each go on where the other stopped.
 
-    Its rows are kept as they are fetched when it is scrollable or held. `position` is the row that it stands on, from
-    1; 0 is before the first, one more than there are after the last. The rows that a move gives may be a
-    `Stretch`, so they are read with `batches_of` or ended with `let_go`.
+    A scrollable or held cursor keeps the rows that it has fetched. `_position` is the number of the current row,
+    counted from 1. It is 0 before the first row, and one more than the number of rows after the last. A move may return
+    its rows as a `Stretch`, so the caller reads them with `batches_of` or drops them with `let_go`.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class Cursor:
         self.binary = binary
         """Whether FETCH in a simple query gives binary values. In the extended protocol, Bind decides."""
         self.survives = False
-        """Whether it has all its rows and outlives every transaction, also one that is rolled back."""
+        """Whether it was committed WITH HOLD. It then has all its rows, and outlives later rollbacks too."""
         self.scroll = scroll
         self._source = source
         self._width = len(self.columns) if self.places else None
@@ -95,15 +95,15 @@ class Cursor:
         self._failed = False
 
     def adopt(self, rows: HeldRows) -> None:
-        """Take all its rows at once, in place of those of its source."""
+        """Use these rows as the whole result, in place of the rows of the source."""
         self._rows, self._known = rows, len(rows)
 
     async def materialize(self) -> None:
-        """Fetch everything: a held cursor outlives its transaction."""
+        """Read and keep all remaining rows, as a held cursor must before its transaction ends."""
         await self._read(ALL_ROWS, self._rows.extend)
 
     async def _read(self, last: int, take: Callable[[list[Row]], None]) -> None:
-        """Have the source's rows taken, up to the one with this number."""
+        """Pass the source's rows to `take`, up to row number `last`. Raises: 55000 if an earlier read has failed."""
         known = self._known
         if last <= known or self._source.exhausted:
             return
@@ -118,8 +118,8 @@ class Cursor:
             raise
         self._known = known
 
-    def _passing(self, numbers: range, position: int) -> Sequence[Row]:
-        """Move to a position, over the kept rows with these numbers."""
+    def _move_over(self, numbers: range, position: int) -> Sequence[Row]:
+        """Move to `position`, and return the kept rows with these numbers, which the move passes over."""
         offset = self._passed + 1
         places = range(numbers.start - offset, numbers.stop - offset, numbers.step)
         if self.places:
@@ -131,11 +131,12 @@ class Cursor:
         return rows
 
     def _forget(self) -> None:
-        """Let the kept rows go."""
+        """Drop the kept rows."""
         self._rows.close()
         self._rows, self._passed = HeldRows(self._rows.open_account), self._known
 
     def _last_of(self, count: int | None) -> int:
+        """Return the number of the last row that a move forward by `count` reaches."""
         return ALL_ROWS if count is None else self._position + max(count, 0)
 
     @property
@@ -143,22 +144,22 @@ class Cursor:
         return not self.scroll and self._passed == self._known
 
     async def _stream(self, last: int, take: Callable[[list[Row]], None]) -> None:
-        """Move forward over rows that need not be kept."""
+        """Move forward to row number `last`, and pass the rows to `take` without keeping them."""
         await self._read(last, take)
         self._passed, self._position = self._known, min(last, self._known + 1)
 
     async def forward(self, count: int | None) -> Sequence[Row]:
-        """The next `count` rows, or all (None). An error of the query comes before any of them."""
+        """Return the next `count` rows, or all the rest for None. An error of the query is raised before any row."""
         last = self._last_of(count)
         if self._keeps_nothing and last - self._position <= BATCH_ROWS:
             rows: list[Row] = []
             await self._stream(last, rows.extend)
             return self.places.passed(rows)
         await self._read(last, self._rows.extend)
-        return self._passing(range(self._position + 1, min(last, self._known) + 1), min(last, self._known + 1))
+        return self._move_over(range(self._position + 1, min(last, self._known) + 1), min(last, self._known + 1))
 
     async def skip(self, count: int | None) -> int:
-        """As `forward`, for whoever wants only the number of rows."""
+        """Move as `forward` does, and return only the number of rows."""
         if not self._keeps_nothing:
             return counted(await self.forward(count))
         before, latest = self._known, deque[Row](maxlen=1)
@@ -167,23 +168,23 @@ class Cursor:
         return self._known - before
 
     async def backward(self, count: int | None) -> Sequence[Row]:
-        """The previous `count` rows, nearest first; 55000 unless declared SCROLL."""
+        """Return the previous `count` rows, the nearest first. Raises: 55000 unless the cursor is scrollable."""
         self._require_scroll()
         position = 0 if count is None else max(self._position - max(count, 0), 0)
-        return self._passing(range(self._position - 1, max(position - 1, 0), -1), position)
+        return self._move_over(range(self._position - 1, max(position - 1, 0), -1), position)
 
     async def absolute(self, number: int) -> Sequence[Row]:
-        """The row of that number; negative counts from the end."""
+        """Move to the row with this number, and return it. A negative number counts from the end."""
         if number < 0:
             await self.materialize()
             number = max(self._known + 1 + number, 0)
         if number <= self._position:
             self._require_scroll()
         await self._read(number, self._rows.extend)
-        return self._passing(range(max(number, 1), min(number, self._known) + 1), min(number, self._known + 1))
+        return self._move_over(range(max(number, 1), min(number, self._known) + 1), min(number, self._known + 1))
 
     async def relative(self, offset: int) -> Sequence[Row]:
-        """The row `offset` away from the current one."""
+        """Move by `offset` rows, and return the row there."""
         return await self.absolute(max(self._position + offset, 0))
 
     def _require_scroll(self) -> None:
@@ -195,28 +196,28 @@ class Cursor:
             )
 
     async def close(self) -> None:
-        """Give up the rows."""
+        """Drop the rows, and close the source."""
         self._known = self._position = 0
         self._forget()
         await self._source.close()
 
 
 def counted(rows: Sequence[Row]) -> int:
-    """The number of rows that a MOVE has passed."""
+    """Drop the rows that a MOVE has passed, and return their number."""
     let_go(rows)
     return len(rows)
 
 
 def fetched(columns: tuple[OutputColumn, ...], rows: Sequence[Row]) -> Outcome:
-    """The outcome of a FETCH."""
+    """Return the outcome of a FETCH that has found these rows."""
     tag = f"FETCH {len(rows)}"
     if isinstance(rows, list):
         return Outcome(tag, columns, rows=rows)
     assert isinstance(rows, Stretch), "a cursor gives one or the other"
-    return Outcome(tag, columns, batches=_stretched(rows), is_counted=True)
+    return Outcome(tag, columns, batches=_batches_of_stretch(rows), is_counted=True)
 
 
-async def _stretched(rows: Stretch) -> AsyncIterator[list[Row]]:
+async def _batches_of_stretch(rows: Stretch) -> AsyncIterator[list[Row]]:
     with closing(rows):
         for batch in rows.batches():
             yield batch
@@ -230,7 +231,7 @@ async def close_cursors(cursors: dict[str, Cursor]) -> None:
 
 
 async def end_cursors(cursors: dict[str, Cursor], *, committed: bool) -> None:
-    """A transaction has ended: close its cursors, but for those that it has committed WITH HOLD."""
+    """Close the cursors of a transaction that has ended. Those that were committed WITH HOLD stay open."""
     for cursor in list(cursors.values()):
         cursor.survives = cursor.survives or (cursor.hold and committed)
         if not cursor.survives:
@@ -239,7 +240,7 @@ async def end_cursors(cursors: dict[str, Cursor], *, committed: bool) -> None:
 
 
 async def later(run: Callable[[], Awaitable[Outcome]]) -> AsyncIterator[list[Row]]:
-    """The rows of a statement that runs when the first of them are asked for."""
+    """Yield the rows of a statement, which runs only when the first of them are asked for."""
     outcome = await run()
     batches = outcome.batches or once(outcome.rows or [])
     try:
@@ -256,12 +257,12 @@ async def _close(batches: AsyncIterator[list[Row]]) -> None:
 
 
 async def once(rows: list[Row]) -> AsyncIterator[list[Row]]:
-    """One batch."""
+    """Yield the rows as a single batch."""
     yield rows
 
 
 async def spooled(outcome: Outcome, spools: Spools) -> Sequence[Row]:
-    """All rows of a statement, in files if they are many. Raises what the statement raises, and as `Spools.of`."""
+    """Collect all rows of an outcome, in files if they are many. Raises the errors of the statement and of `spools`."""
     batches = outcome.batches
     if batches is None:
         return outcome.rows or []
@@ -275,7 +276,7 @@ async def spooled(outcome: Outcome, spools: Spools) -> Sequence[Row]:
 
 
 def returned(tag: str, columns: tuple[OutputColumn, ...] | None, count: int, rows: Sequence[Row]) -> Outcome:
-    """The outcome of a change, and of many RETURNING rows so many at a time as can be sent between two pauses."""
+    """Return the outcome of a change. Many rows of RETURNING come in batches, so that others can run between them."""
     if columns is not None and len(rows) > BATCH_ROWS:
         return Outcome(f"{tag} {count}", columns, batches=_in_batches(rows), is_counted=True)
     return Outcome(f"{tag} {count}", columns, rows=None if columns is None else list(rows))
@@ -287,7 +288,7 @@ async def _in_batches(rows: Sequence[Row]) -> AsyncIterator[list[Row]]:
 
 
 def cursor_over(name: str, found: Rows, scroll: bool, open_account: Callable[[], Account]) -> Cursor:
-    """A cursor over the rows of a statement in a routine."""
+    """Make a cursor over the rows of a statement in a routine."""
     held = found.rows if isinstance(found.rows, HeldRows) else None
     source = RowSource(found.columns, found.later or once(list(found.rows) if held is None else []))
     cursor = Cursor(name, source, open_account, scroll=scroll, hold=False, statement="")

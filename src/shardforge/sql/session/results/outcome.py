@@ -17,18 +17,18 @@ FEW_ROWS: Final = {
     "delete": ("DELETE 0", "DELETE 1"),
     "merge": ("MERGE 0", "MERGE 1"),
 }
-"""The command tags of what concerns one row at most."""
+"""The command tags for no row and for one row, by the kind of statement. They are made once, not for each statement."""
 
 
 class CopyIn(Protocol):
-    """COPY ... FROM STDIN under way: the connection feeds what the client sends."""
+    """A running COPY ... FROM STDIN. The connection feeds it with what the client sends."""
 
     columns: int
     binary: bool
 
     @property
     def rows(self) -> int:
-        """How many have come so far."""
+        """How many rows have arrived so far."""
         ...
 
     async def feed(self, data: bytes) -> None:
@@ -36,31 +36,31 @@ class CopyIn(Protocol):
         ...
 
     async def finish(self) -> str:
-        """The stream is complete: write what is left and return the command tag."""
+        """Write what is left after the last piece, and return the command tag."""
         ...
 
     async def close(self) -> None:
-        """The COPY is over, or given up."""
+        """Free what the COPY holds, whether it has finished or was given up."""
         ...
 
 
 class CopyOut(Protocol):
-    """COPY ... TO STDOUT under way."""
+    """A running COPY ... TO STDOUT. The connection sends its pieces to the client."""
 
     columns: int
     binary: bool
 
     def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
-        """The stream, a piece per row or batch. A row of many megabytes comes alone, in parts."""
+        """Yield one piece for each row or batch. A row of many megabytes comes alone, as a list of parts."""
         ...
 
     def tag(self) -> str:
-        """The command tag, once the pieces are through."""
+        """Return the command tag. Call this after the last piece."""
         ...
 
 
 class Batches:
-    """Batches of rows as values, whether their source packs them or not."""
+    """Iterates over batches of rows, and unpacks those that the source has packed."""
 
     def __init__(self, source: AsyncIterator[Any]) -> None:
         self._source = source
@@ -73,18 +73,18 @@ class Batches:
         return unpacked(batch) if isinstance(batch, list) else batch  # COPY may have asked for Arrow's batches
 
     async def aclose(self) -> None:
-        """No more rows will be taken."""
+        """Close the source, because no more rows will be taken."""
         close = getattr(self._source, "aclose", None)
         if close is not None:
             await close()
 
 
 class Outcome:
-    """The result of one statement. At most one of `rows`, `batches`, `copy_in`, `copy_out` is set.
+    """The result of one statement. At most one of `rows`, `batches`, `copy_in` and `copy_out` is set.
 
-    `rows` are all there are. `batches` are still to come: whoever consumes them calls `complete` with their number to
-    get the tag. Both give values. A server that can send packed rows (`storage.rows.packing`) takes `packed_rows` and
-    `packed_batches` instead.
+    `rows` holds a whole result. `batches` yields a result that is still being computed, and its reader then calls
+    `complete` to get the tag. Both give unpacked values. A server that can send packed rows (`storage.rows.packing`)
+    reads `packed_rows` and `packed_batches` instead.
     """
 
     __slots__ = ("columns", "copy_in", "copy_out", "is_counted", "packed_batches", "packed_rows", "tag")
@@ -106,11 +106,11 @@ class Outcome:
         self.copy_in = copy_in
         self.copy_out = copy_out
         self.is_counted = is_counted
-        """Whether the tag has the number of the rows that are still to come."""
+        """Whether the tag already includes the number of rows, although they come in `batches`."""
 
     @property
     def waits(self) -> bool:
-        """This tells it from a statement that is `Parked`."""
+        """Always False. A caller tells an outcome from a `Parked` statement by this property."""
         return False
 
     @property
@@ -126,12 +126,12 @@ class Outcome:
         return None if self.packed_batches is None else Batches(self.packed_batches)
 
     def complete(self, count: int) -> str:
-        """The command tag after `count` rows were sent."""
+        """Return the command tag, given that `count` rows were sent."""
         return self.tag if self.packed_batches is None or self.is_counted else f"{self.tag} {count}"
 
 
 def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:
-    """The outcome of a query that finds few rows; None while it has not been answered."""
+    """Return the outcome of a short query, or None if it has declined and `rows` is None."""
     if rows is None:
         return None
     count = len(rows)
@@ -139,5 +139,5 @@ def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -
 
 
 def changed_one(kind: str, columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:
-    """The outcome of a change of one row at most; None while it has not been made."""
+    """Return the outcome of a change of at most one row, or None if it has declined and `rows` is None."""
     return None if rows is None else Outcome(FEW_ROWS[kind][len(rows)], columns, None if columns is None else rows)

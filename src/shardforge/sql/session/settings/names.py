@@ -17,7 +17,7 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 
 
 class Names:
-    """A catalog, seen by one user."""
+    """A snapshot of the catalog as one user sees it, with the search path and the user's rights."""
 
     __slots__ = ("access", "catalog", "held", "path", "scope", "settings_version", "shared", "temporary", "version")
 
@@ -34,25 +34,31 @@ class Names:
         self.version: int = catalog.version
         self.settings_version = settings.version
         self.scope: tuple[object, ...] = (catalog.database.id, path, settings.binding)
-        """All that the meaning of a text depends on, but for the objects in the catalog."""
+        """All that the meaning of a text depends on, except the objects in the catalog."""
         self.held: object = None
-        """Some `Dependencies` that are known to hold here."""
+        """`Dependencies` that the extended protocol has found to hold in this scope, so they need no second check."""
         self.path = path
-        """search_path as it is searched."""
+        """The schemas that are searched, in their order."""
         self.access = access
-        """The limits of the user; None: there are none."""
+        """The rights of the user, or None if nothing limits the user."""
         self.temporary = temporary
         """The session's temporary schema, once it has one."""
         self.shared: Names | None = None
-        """The names without that schema, if it holds nothing but relations."""
+        """The same scope without the temporary schema, if that holds only relations.
+
+        Other sessions have this scope too.
+        """
 
 
 def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> Names:
-    """search_path with "$user" replaced and without schemas that the user may not use, behind the session's temporary
-    schema once it has one."""
+    """Work out a session's scope from its settings.
+
+    The path is search_path with "$user" replaced, and without the schemas that the user may not use. The session's
+    temporary schema comes first, once it has one.
+    """
     access = access_of(catalog, settings.acting_role(catalog))
     names = (settings.user if name == "$user" else name for name in names_in(settings.search_path))
-    if is_long(settings.search_path):  # a look for a name goes through the whole path without a yield
+    if is_long(settings.search_path):  # a lookup walks the whole path without yielding, so shorten it
         path = list(dict.fromkeys(name for name in names if name in _BUILT_IN or catalog.schema_by_name(name)))
     else:
         path = list(names)

@@ -35,14 +35,14 @@ from shardforge.txn.store import Store
 ADVISORY: Final = Method("session.advisory", tuple[int, list[Message]], NOTHING, BATCH_SECONDS)
 BATCH_MAX: Final = 1000
 CONTROLLER_SECONDS: Final = 10.0
-"""A try or an unlock waits so long for the controller, whose reclaim may have to await a process's death."""
+"""How long a try or an unlock waits for the controller, whose lock reclaim may have to await a process's death."""
 
 
 class AdvisoryClient:
     """The advisory locks of one instance's sessions."""
 
     def __init__(self, store: Store | None = None) -> None:
-        """Without a store the instance has a table of its own, like a PostgreSQL standby."""
+        """Without a store, the instance keeps a lock table of its own, as a PostgreSQL standby does."""
         self.waits = LockWaits() if store is None else store.coordinator.waits
         self.table: AdvisoryTable | None = None
         """The lock table, while this process is the controller."""
@@ -50,7 +50,7 @@ class AdvisoryClient:
         self._requests: dict[int, tuple[Take, asyncio.Future[Taken]]] = {}
         self._last_number = 0
         self._term = self._controller = 0
-        """The newest reclaim that was answered, and the incarnation of its caller."""
+        """The term of the newest lock reclaim that this process has answered, and the incarnation that asked."""
         self._next_reclaim: asyncio.Future[None] | None = None
         self._membership: Membership | None = None
         self._links: Links[Message] | None = None
@@ -66,11 +66,11 @@ class AdvisoryClient:
         return sum(map(len, self._held.values()))
 
     def awaited(self) -> Iterator[Take]:
-        """The requests that wait."""
+        """Return the requests of the sessions that are waiting for a lock."""
         return (request for request, _ in list(self._requests.values()) if request.txn is not None)
 
     def try_take(self, session: TxnId, key: bytes, strength: LockStrength) -> bool | None:
-        """Try a lock; None if that needs `take`. Raises: 53200."""
+        """Try a lock without a message. Return None if the controller has to be asked, by `take`. Raises: 53200."""
         if self._membership is not None and not self._membership.held():
             return None
         table, locks = self.table, self._held.get(session)
@@ -86,13 +86,16 @@ class AdvisoryClient:
     async def take(
         self, session: TxnId, key: bytes, strength: LockStrength, txn: TxnId | None, began_us: int, timeout_ms: int
     ) -> bool:
-        """Wait for a lock in a transaction, or try it without one. Raises: 40P01, 53200, 55P03, 57P03."""
+        """Ask the controller for a lock, and return whether it was granted.
+
+        With a `txn` the request waits for the lock, and without one it only tries. Raises: 40P01, 53200, 55P03, 57P03.
+        """
         before = self._held.get(session, {}).get(key)
         self._last_number += 1
         request = Take(self._term, self._last_number, session, key, max(strength, before or strength), txn, began_us)
         try:
             answer = await self._ask(request, CONTROLLER_SECONDS if txn is None else timeout_ms / 1000 or None)
-            if self._membership is not None:  # a process that was paused may be dead, and its locks be another's
+            if self._membership is not None:  # after a pause this process may count as dead, and hold nothing
                 await self._membership.wait()
         except BaseException:
             self._requests.pop(request.number, None)
@@ -116,7 +119,7 @@ class AdvisoryClient:
         raise lock_timeout()
 
     def set_back(self, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
-        """Weaken a lock, or give it up. Other processes see that once `settle` has returned."""
+        """Weaken a lock to `strength`, or release it for None. Other processes see that once `settle` returns."""
         note(self._held, session, key, strength)
         table = self.table
         if strength is None and table is not None and self._is_direct(table):
@@ -125,11 +128,11 @@ class AdvisoryClient:
             self._send(Hold(self._term, session, key, strength))
 
     def unsettled(self) -> asyncio.Future[None] | None:
-        """The delivery of the messages that the controller does not have yet."""
+        """Return a future that is done when the controller has all messages sent so far, or None if it has them."""
         return None if self._links is None else self._links.delivery(self._controller)
 
     async def settle(self) -> None:
-        """Return when the controller knows of the locks that were given back, or has been silent for long."""
+        """Wait until the controller knows of the released locks, or has been silent for `CONTROLLER_SECONDS`."""
         while (delivery := self.unsettled()) is not None:
             called = self._next_reclaim = self._next_reclaim or asyncio.get_running_loop().create_future()
             await asyncio.wait([delivery, called], timeout=CONTROLLER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
@@ -137,7 +140,7 @@ class AdvisoryClient:
                 return
 
     async def control(self, store: Store) -> None:
-        """Keep the lock table, for one period as the controller."""
+        """Keep the cluster's lock table for as long as this process is the controller."""
         assert self._links is not None, "a client with a store has links"
         membership, changed = store.membership, asyncio.Event()
         table = self.table = AdvisoryTable(store.controls, membership.incarnation, self.waits, self._links.send)
@@ -161,7 +164,7 @@ class AdvisoryClient:
             await self._links.close()
 
     def _is_direct(self, table: AdvisoryTable) -> bool:
-        """Whether the table here is in force, and has had all messages of this process."""
+        """Whether this process may call the table directly: it grants locks, and has had all messages from here."""
         return table.grants and table.term == self._term and self.unsettled() is None
 
     def _send(self, message: Message) -> None:
@@ -184,6 +187,7 @@ class AdvisoryClient:
             self.table.receive(sender, message)
 
     def _report(self, controller: int, term: int) -> None:
+        """Answer a lock reclaim: send the new controller all held locks, and then repeat the open requests."""
         self._controller, self._term = controller, term
         if self._links is not None and self._held:
             holds = (Hold(term, session, *lock) for session, locks in self._held.items() for lock in locks.items())
@@ -198,7 +202,7 @@ class AdvisoryClient:
 
 
 async def _roster_of(store: Store, term: int) -> list[int]:
-    """The processes that are alive. The lease shows that no later controller has admitted any of them."""
+    """Return the incarnations that are alive. The lease proves that no later controller has admitted any of them."""
     while True:
         with suppress(DatabaseError):
             await store.membership.refresh()

@@ -1,7 +1,7 @@
 """The controller's table of advisory locks, which lasts for one of its Raft terms.
 
-The holders' processes know what they hold, so nothing is stored. A new controller calls the roll, and each process
-reports its locks. From then on that process ignores earlier controllers.
+Nothing is stored, because each process knows what its sessions hold. A new controller begins with a lock reclaim, in
+which each process reports its locks. From then on that process ignores earlier controllers.
 
 Invariant: no lock is granted before every process has reported or is dead.
 """
@@ -25,11 +25,11 @@ LOCKS_MAX: Final = 1_000_000
 """The most numbers that may be locked in the cluster."""
 
 Held: TypeAlias = dict[TxnId, dict[bytes, LockStrength]]
-"""The locks of a process's sessions. A session is its negated process id."""
+"""The locks of a process's sessions. The holder of a lock is the negated process id of its session."""
 
 
 class Tag(NamedTuple):
-    """The identity of a lock, as pg_locks has it."""
+    """The identity of a lock, in the columns that pg_locks shows."""
 
     database: int
     classid: int
@@ -37,12 +37,12 @@ class Tag(NamedTuple):
     objsubid: int
 
     def packed(self) -> bytes:
-        """The key in the lock table."""
+        """Return the lock's key in the lock table."""
         return _PACK(*self)
 
     @staticmethod
     def unpack(key: bytes) -> Tag:
-        """The tag of a key."""
+        """Return the tag that a key of the lock table stands for."""
         return Tag(*_UNPACK(key))
 
 
@@ -78,7 +78,7 @@ class Take(_Message, tag=4):
     key: bytes
     strength: LockStrength
     txn: TxnId | None
-    """The transaction that waits for it; None if the lock is only tried."""
+    """The transaction that waits for the lock, or None if the lock is only tried."""
     began_us: int
 
 
@@ -95,7 +95,7 @@ Message: TypeAlias = LockReclaim | Hold | Reported | Take | Taken
 
 
 def note(held: Held, session: TxnId, key: bytes, strength: LockStrength | None) -> None:
-    """Write down how a session holds a lock."""
+    """Record in `held` that a session holds a lock with this strength, or no longer holds it."""
     locks = held.setdefault(session, {})
     if strength is not None:
         locks[key] = strength
@@ -117,7 +117,7 @@ class AdvisoryTable:
         self._waits = waits
         self._send = send
         self._held: dict[int, Held] = {}
-        """The processes that were called, with the locks that are freed when they die."""
+        """The processes that were asked for their locks, each with the locks to release when it dies."""
         self._unreported: set[int] = set()
         self._early: dict[tuple[int, TxnId, bytes], Take] = {}
         """The requests that came during the reclaim, by process, session and key."""
@@ -125,7 +125,7 @@ class AdvisoryTable:
         """The function that withdraws each queued request."""
 
     def reclaim_locks(self, incarnations: Sequence[int]) -> None:
-        """Ask the processes that were not asked yet. `incarnations` are all that are alive."""
+        """Ask each process for its locks, unless it was asked before. `incarnations` are all that are alive."""
         new = [incarnation for incarnation in incarnations if incarnation not in self._held]
         self._unreported = {*self._unreported, *new}.intersection(incarnations)
         for incarnation in new:
@@ -134,7 +134,7 @@ class AdvisoryTable:
         self._begin_granting()
 
     async def free_dead(self, incarnations: Sequence[int]) -> None:
-        """Free the locks of all processes but these."""
+        """Release the locks, and withdraw the requests, of every process that is not among `incarnations`."""
         for incarnation, session, key in [*self._early, *self._waiting]:
             if incarnation not in incarnations:
                 self._withdraw(incarnation, session, key)
@@ -146,7 +146,7 @@ class AdvisoryTable:
                 await yield_now()
 
     def close(self) -> None:
-        """Grant and answer nothing more. Those who wait ask the next controller."""
+        """Stop granting and answering. The waiting sessions will ask the next controller."""
         self.grants = False
         self._waits.lose(self.locks, ConsensusError("another process is the controller"))
 
@@ -171,6 +171,7 @@ class AdvisoryTable:
             self._early[incarnation, message.session, message.key] = message
 
     def _begin_granting(self) -> None:
+        """Once every process has reported, start to grant locks, and take up the requests that came early."""
         if not self._unreported:
             self.grants = True
             early, self._early = self._early, {}
@@ -206,7 +207,7 @@ class AdvisoryTable:
             self._send(incarnation, Taken(self.term, request.number, granted=False))
         else:
             withdraw = self._waits.enqueue(self.locks, key, session, strength, txn, request.began_us, answer)
-            if self._waits.of(txn):  # or a deadlock has ended the wait already
+            if self._waits.of(txn):  # otherwise a deadlock has already ended the wait
                 self._waiting[incarnation, session, key] = withdraw
 
     def _answer(self, incarnation: int, request: Take, error: DatabaseError | None) -> None:

@@ -1,9 +1,10 @@
-"""LISTEN and NOTIFY: who listens to what, what transactions are about to send, and what sessions are still to be told.
+"""LISTEN and NOTIFY within one process: the listeners, the notifications of open transactions, and the inboxes.
 
-All of it is in the memory of the session's process; `cluster.notifications` joins the processes.
-What a transaction sends goes out once it is committed for good, in the order in which commits are answered; what it
-listens to counts from then on. Each session has an inbox, which its connection empties between transactions (`delivery`
-of the protocol). Nobody waits for a listener: one whose inbox is full is ended.
+All of this is in memory, and `notifications` joins it to the other processes. A transaction's notifications go out once
+its commit is certain, in the order in which commits are answered. Its LISTEN takes effect at the same moment.
+
+Each session has an inbox, which its connection empties between transactions (`server.pgwire.delivery`). A sender never
+waits for a listener: a session whose inbox is full is ended.
 
 Source: PostgreSQL 15, NOTIFY, LISTEN; src/backend/commands/async.c.
 """
@@ -41,7 +42,7 @@ class Notification(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes, about: what limits are counted in."""
+        """The approximate size in bytes, which counts towards the limits."""
         return len(self.channel) + len(self.payload) + _OVERHEAD_BYTES
 
 
@@ -55,7 +56,7 @@ class Sent:
         """The size of the notifications, by channel."""
 
     def add(self, notification: Notification) -> None:
-        """Raises: 54000 for more than a transaction may send."""
+        """Add a notification, unless an equal one is there. Raises: 54000 for more than a transaction may send."""
         if notification in self.notifications:
             return
         if self.bytes + notification.size > SENT_BYTES_MAX:
@@ -64,7 +65,7 @@ class Sent:
         self._count(notification.channel, notification.size)
 
     def cut(self, count: int) -> None:
-        """Keep the first so many."""
+        """Keep only the first `count` notifications."""
         while len(self.notifications) > count:
             last, _ = self.notifications.popitem()
             self._count(last.channel, -last.size)
@@ -81,18 +82,18 @@ class _Unread(NamedTuple):
 
     rest: Iterator[Notification]
     bytes_of: dict[str, int]
-    """Their size by channel, for the channels that it listens to; never empty."""
+    """Their size by channel, for the channels that the listener listens to. It is never empty."""
 
 
 class Receiver(Protocol):
     """A session's connection, as far as notifications and notices go."""
 
     def wake(self) -> None:
-        """There is something in the inbox, or a notice amid a statement."""
+        """Note that there is something to send: a notification in the inbox, or a notice of a running statement."""
         ...
 
     def end(self, error: QueryError) -> None:
-        """End the connection, because it cannot be told everything."""
+        """End the connection with an error, because the client would miss notifications."""
         ...
 
 
@@ -105,13 +106,13 @@ class Channels:
         """How many commits with notifications are not decided yet, though their sessions have gone on."""
 
     def add(self, listener: SessionChannels, database: str, channel: str) -> None:
-        """A session listens to a channel of its database."""
+        """Make a session a listener of a channel of its database."""
         if (database, channel) not in self._listeners:
             self.announce(database, channel, on=True)
         self._listeners.setdefault((database, channel), {})[listener] = None
 
     def remove(self, listener: SessionChannels, database: str, channel: str) -> None:
-        """A session no longer listens to a channel."""
+        """Remove a session from the listeners of a channel."""
         listeners = self._listeners[database, channel]
         del listeners[listener]
         if not listeners:
@@ -122,11 +123,11 @@ class Channels:
         """Tell other processes, if there are any, that a channel has its first listener here or has lost its last."""
 
     def announced(self) -> Deliveries:
-        """The deliveries after which all processes know the channels of this one."""
+        """Return the deliveries after which all processes know the channels of this one."""
         return []
 
     async def close(self) -> None:
-        """The instance ends, after its sessions."""
+        """Stop when the instance ends, after its sessions. Only a subclass has something to do here."""
 
     def publish(self, database: str, sent: Sent) -> Deliveries:
         """Put the notifications of a committed transaction into their listeners' inboxes."""
@@ -139,7 +140,7 @@ class Channels:
         return []
 
     def usage(self) -> float:
-        """How full the fullest inbox is, from 0 to 1."""
+        """Return how full the fullest inbox is, from 0 to 1."""
         listeners = (listener for those in self._listeners.values() for listener in those)
         return max((listener.inbox_bytes for listener in listeners), default=0) / INBOX_BYTES_MAX
 
@@ -154,22 +155,22 @@ class SessionChannels:
         self._process_id = process_id
         self._begin_transaction = begin
         self.receiver: Receiver | None = None
-        """Set by a connection that can be told something between statements."""
+        """The session's connection, if it can send something between two statements."""
         self.listening: dict[str, None] = {}
         self.inbox: deque[_Unread] = deque()
         self.inbox_bytes = 0
         self.changed = False
         """Whether the transaction has something to send or to change at its end."""
         self._changes: list[tuple[str, bool]] = []
-        """(channel, listen or not), "" for all: to be carried out at commit."""
+        """The LISTENs and UNLISTENs that await the commit, as (channel, listens). "" stands for all channels."""
         self._sent = Sent()
         self.deliveries: Deliveries = []
-        """COMMIT is answered after these."""
+        """The messages to other processes that must arrive before COMMIT is answered."""
         self.relies = False
         """Whether a LISTEN was answered, so that the client counts on missing nothing."""
 
     def speak(self) -> None:
-        """Let the client hear of the session's notices soon, not only at the end of the statement."""
+        """Have the connection send the session's notices soon, and not only at the end of the statement."""
         if self.receiver is not None:
             self.receiver.wake()
 
@@ -180,14 +181,14 @@ class SessionChannels:
         self.changed = True
 
     def listen(self, channel: str) -> None:
-        """Be told of a channel's notifications, from the commit on. Raises: 53400; 0A000 without a connection."""
+        """Listen to a channel from the commit on. Raises: 53400, and 0A000 in a session without a connection."""
         if self.receiver is None:
             raise unsupported("LISTEN in a session that nothing can be sent to between its statements")
         self._begin("LISTEN")
         self._change(channel, on=True)
 
     def unlisten(self, channel: str = "") -> None:
-        """Stop listening to a channel, from the commit on; "": to all."""
+        """Stop listening to a channel from the commit on, or to all channels for ""."""
         if self.listening or self._changes:
             self._begin("UNLISTEN")
             self._change(channel, on=False)
@@ -198,7 +199,7 @@ class SessionChannels:
         self._changes.append((channel, on))
 
     def notify(self, channel: str, payload: str) -> None:
-        """Send at commit. Raises: 22023; 54000 for more than a transaction may send."""
+        """Queue a notification for the commit. Raises: 22023, and 54000 for more than a transaction may send."""
         if not channel:
             raise QueryError("channel name cannot be empty", "22023")
         if len(channel[: CHANNEL_BYTES_MAX + 1].encode()) > CHANNEL_BYTES_MAX:
@@ -209,18 +210,21 @@ class SessionChannels:
         self._sent.add(Notification(self._process_id, channel, payload))
 
     def mark(self) -> tuple[int, int]:
-        """Where a savepoint is."""
+        """Return the position that `rollback_to` takes for a savepoint made now."""
         return len(self._changes), len(self._sent.notifications)
 
     def rollback_to(self, mark: tuple[int, int]) -> None:
-        """Forget what came after a savepoint."""
+        """Forget the changes and notifications that came after a mark."""
         changes, sent = mark
         del self._changes[changes:]
         self._sent.cut(sent)
 
     def leave_behind(self) -> Callable[[bool], None]:
-        """Take what the transaction sends, whose commit is not decided yet. Tell the result whether it committed."""
-        channels, database, sent = self._channels, self._database, self._take()
+        """Take the notifications of a transaction whose commit is undecided, so that the session can go on.
+
+        Call the returned function with the decision. It sends them if the transaction has committed.
+        """
+        channels, database, sent = self._channels, self._database, self._take_sent()
         channels.undecided += 1
 
         def decided(committed: bool) -> None:
@@ -230,15 +234,15 @@ class SessionChannels:
 
         return decided
 
-    def _take(self) -> Sent:
+    def _take_sent(self) -> Sent:
         sent, self._sent = self._sent, Sent()
         return sent
 
     def transaction_ended(self, *, committed: bool) -> None:
-        """Carry out what the transaction wanted, or forget it."""
+        """Carry out the transaction's LISTEN, UNLISTEN and NOTIFY if it has committed, and otherwise forget them."""
         self.changed = False
         changes, self._changes = self._changes, []
-        sent = self._take()
+        sent = self._take_sent()
         if committed:
             for channel, on in changes:
                 self._carry_out(channel, on=on)
@@ -275,7 +279,7 @@ class SessionChannels:
     # ---- the inbox -------------------------------------------------------------------------------
 
     def receive(self, unread: _Unread) -> None:
-        """Something is to be told; a session that has too much of that is ended."""
+        """Put notifications into the inbox, and wake the connection. End the session if the inbox is full."""
         assert self.receiver is not None, "who listens has a connection"
         self.inbox.append(unread)
         self.inbox_bytes += sum(unread.bytes_of.values())
@@ -292,13 +296,13 @@ class SessionChannels:
         )
 
     def end(self, error: QueryError) -> None:
-        """End the session, which listens."""
+        """End this listening session with an error."""
         assert self.receiver is not None, "who listens has a connection"
         self.close()
         self.receiver.end(error)
 
     def take(self, bytes_max: int = INBOX_BYTES_MAX) -> Sequence[Notification]:
-        """The oldest of what is to be told, out of the inbox: one at least, if there is any."""
+        """Remove the oldest notifications from the inbox and return them: about `bytes_max`, and one at least."""
         taken: list[Notification] = []
         size = 0
         while self.inbox and size < bytes_max:
@@ -315,7 +319,7 @@ class SessionChannels:
         return taken
 
     def close(self) -> None:
-        """The session ends: it listens to nothing, and is told nothing."""
+        """Stop listening and empty the inbox, because the session ends."""
         for channel in self.listening:
             self._channels.remove(self, self._database, channel)
         self.listening.clear()

@@ -24,7 +24,7 @@ from shardforge.txn.membership import Membership
 PIECE_BYTES: Final = 8 * 1024
 BATCH_MAX: Final = 64
 GOODBYE_SECONDS: Final = 1.0
-"""A process that stops waits so long for the others to hear it."""
+"""How long a stopping process waits for the others to receive its `Goodbye`."""
 
 
 class Listens(msgspec.Struct, array_like=True, tag=1):
@@ -52,6 +52,8 @@ NOTIFY: Final = Method("session.notify", tuple[int, list[Message]], NOTHING, BAT
 
 
 class _Peer:
+    """Another process's channels, its incomplete notifications, and whether it has said goodbye."""
+
     def __init__(self) -> None:
         self.channels: set[tuple[str, str]] | None = None
         self.arriving = Sent()
@@ -70,16 +72,16 @@ class ClusterChannels(Channels):
         membership.listeners.append(self._on_roster)
 
     def announce(self, database: str, channel: str, *, on: bool) -> None:
-        """See `Channels`."""
+        """Tell the other processes that a channel has its first listener here, or has lost its last."""
         for incarnation in self._staying():
             self._links.send(incarnation, Listens([(database, channel)], on))
 
     def announced(self) -> Deliveries:
-        """See `Channels`."""
+        """Return the deliveries after which all other processes know the channels of this one."""
         return self._deliveries(self._staying())
 
     def publish(self, database: str, sent: Sent) -> Deliveries:
-        """See `Channels`."""
+        """Give a commit's notifications to the listeners here, and send them to the processes that listen."""
         super().publish(database, sent)
         receivers: dict[frozenset[str], list[int]] = {}
         for incarnation in self._staying():
@@ -93,7 +95,7 @@ class ClusterChannels(Channels):
         return self._deliveries(incarnation for incarnations in receivers.values() for incarnation in incarnations)
 
     async def close(self) -> None:
-        """Say goodbye, unless a commit with notifications is undecided."""
+        """Say goodbye to the other processes, unless a commit with notifications is undecided."""
         try:
             if not self.undecided and self._membership.held():
                 for incarnation in self._staying():
@@ -105,12 +107,14 @@ class ClusterChannels(Channels):
             await self._links.close()
 
     def _staying(self) -> list[int]:
+        """Return the other processes that have not said goodbye."""
         return [incarnation for incarnation, peer in self._peers.items() if not peer.left]
 
     def _deliveries(self, incarnations: Iterable[int]) -> Deliveries:
         return [delivery for delivery in map(self._links.delivery, incarnations) if delivery is not None]
 
     def _on_roster(self) -> None:
+        """Greet new processes. If one has left the roster without a goodbye, end the listeners here."""
         roster = self._membership.roster
         gone = [self._peers.pop(incarnation) for incarnation in list(self._peers) if incarnation not in roster]
         if not all(peer.left for peer in gone):
@@ -149,6 +153,7 @@ class ClusterChannels(Channels):
 
 
 def _pieces(database: str, notifications: Iterable[Notification]) -> Iterator[Piece]:
+    """Split notifications into messages of about `PIECE_BYTES`."""
     piece: list[Notification] = []
     size = 0
     for notification in notifications:

@@ -8,25 +8,28 @@ from typing import Final
 from shardforge.errors import NetworkError
 from shardforge.ids import SESSION_NODES, SESSIONS_PER_NODE
 
-_READS_PAST: Final = SESSION_NODES * SESSIONS_PER_NODE
-"""This bit keeps sessions of stale reads from the temporary schemas of the others, which their catalog has too."""
+_STALE_BIT: Final = SESSION_NODES * SESSIONS_PER_NODE
+"""This bit is set in the ids of sessions for stale reads.
+
+Their catalog also has the temporary schemas of the other sessions, and an equal id would make one of these their own.
+"""
 _STRIDE: Final = 4099
 """Each incarnation counts from another place, so that a restarted node does not repeat its last ids at once."""
 
 
 class ProcessIds:
-    """The ids that one instance gives out."""
+    """Gives out the process ids of one instance."""
 
     def __init__(self, node: int = 1, incarnation: int = 1) -> None:
         """`incarnation` is 0 for an instance that serves stale reads."""
         self._node = node
-        self._base = (node - 1) * SESSIONS_PER_NODE + (0 if incarnation else _READS_PAST)
+        self._base = (node - 1) * SESSIONS_PER_NODE + (0 if incarnation else _STALE_BIT)
         self._last = max(incarnation - 1, 0) * _STRIDE
         self.reserved: set[int] = set()
-        """No new session gets these ids: temporary schemas of earlier sessions bear them."""
+        """No new session gets these ids, because temporary schemas of earlier sessions are named after them."""
 
     def take(self, used: Container[int]) -> int:
-        """An id for a new session. Raises: 53300."""
+        """Return an id for a new session, which is neither `used` nor reserved. Raises: 53300."""
         if self._node > SESSION_NODES:
             raise NetworkError(f"a node with an id above {SESSION_NODES} takes no clients", "53300")
         for _ in range(SESSIONS_PER_NODE):

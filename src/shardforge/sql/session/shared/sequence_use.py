@@ -1,6 +1,7 @@
-"""A session's use of a sequence, between the transactions that change its definition.
+"""Keeps a session's use of a sequence apart from the transactions that change its definition.
 
-ALTER SEQUENCE copies the position to a new storage. A value that the old one gave after that would come twice.
+ALTER SEQUENCE copies the position to a new storage. If the old storage gave out a value after that, the new one would
+give it out again.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ T = TypeVar("T")
 
 
 class SequenceUse:
-    """See `SequenceUser`."""
+    """Gives the catalog's sequences what they need of one session. It implements `SequenceUser`."""
 
     def __init__(self, process: Process, locks: TableLocks, catalog: Callable[[], CatalogSnapshot]) -> None:
         self._process = process
@@ -27,17 +28,18 @@ class SequenceUse:
 
     @property
     def statement_us(self) -> int:
-        """See `SequenceUser`."""
+        """When the session's statement began, in microseconds since 1970."""
         return self._process.statement_us
 
     def find(self, oid: int) -> Sequence | None:
-        """See `SequenceUser`."""
+        """Return the sequence as the session's catalog defines it now, or None if there is none."""
         return self._catalog().sequence_by_id(oid)
 
     async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
-        """See `SequenceUser`.
+        """Call `use` with the sequence's definition, under a lock that keeps DDL from changing it.
 
-        PostgreSQL keeps the lock. Here it is given back at once: most values are taken without it.
+        PostgreSQL keeps this lock until the transaction ends. Here it is released at once, since most values are taken
+        without it.
         """
         locks, owner, settings = self._locks, self._process.lock_owner, self._process.settings
         before = owner.held.get(oid, 0)

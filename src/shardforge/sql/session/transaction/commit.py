@@ -1,4 +1,7 @@
-"""How a session commits, and goes on before anybody knows how that ends: what waits for the answer behind it."""
+"""The steps of a session's commit that deal with cancellation, with DDL, and with an outcome that is not known yet.
+
+`TransactionControl.commit` calls them in order: `decide`, then `publish` or `finish_in_background`, then `conclude`.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +20,15 @@ from shardforge.txn.coordinator import Transaction
 from shardforge.txn.lone_change import LoneChange
 
 DECISION_SECONDS: Final = 1.0
-"""How long a commit that is cancelled has to be decided: a majority that is there needs milliseconds."""
+"""How long a cancelled commit may still take to be decided. A majority that can be reached needs milliseconds."""
 
 
 async def decide(instance: Instance, transaction: Transaction, parked: Parked | None) -> bool:
-    """Commit; whether that was cancelled. It still tells the decision then, or 40003 if there is none in time."""
+    """Commit the transaction, and return whether the commit was cancelled too late to stop it.
+
+    A cancelled commit still waits a moment for its decision. It raises the cancellation if the transaction did not
+    commit, and 40003 if there is no decision in time.
+    """
     cancelled: asyncio.CancelledError | None = None
     try:
         await (transaction.commit() if parked is None else parked.answered())
@@ -38,7 +45,10 @@ async def decide(instance: Instance, transaction: Transaction, parked: Parked | 
 
 
 async def await_decision(instance: Instance, transaction: Transaction | LoneChange) -> None:
-    """Give a cancelled commit a moment. Where this process may have been declared dead, the session ends at once."""
+    """Wait a moment for the decision on a cancelled commit.
+
+    A process without a lease does not wait. It may have been declared dead, and its sessions must end at once.
+    """
     if not transaction.undecided or not instance.store.coordinator.holds_lease():
         return
     decided: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -46,7 +56,7 @@ async def await_decision(instance: Instance, transaction: Transaction | LoneChan
     try:
         await asyncio.wait({decided}, timeout=DECISION_SECONDS)
     except asyncio.CancelledError:
-        return  # cancelled again: who did that is in a hurry
+        return  # a second cancellation does not wait
     finally:
         transaction.on_end = None
 
@@ -65,9 +75,10 @@ def publish(session: SessionState, transaction: Transaction, logged: Revision) -
 
 
 async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., Awaitable[None]]) -> bool:
-    """`end` a committed transaction once all processes have its definitions: its advisory locks last until then.
+    """Call `end` for a committed transaction, and so free its advisory locks, once all processes have its DDL.
 
-    It returns whether it was cancelled: raised, that would say that nothing was done. Raises 40003 if others take long.
+    Return whether the wait was cancelled. The cancellation is not raised, because the client would conclude that
+    nothing was committed. Raises: 40003 if the other processes take long after a cancellation.
     """
     cancelled = False
     try:
@@ -83,14 +94,15 @@ async def conclude(announcement: asyncio.Task[None] | None, end: Callable[..., A
         if announcement is None or (await asyncio.wait({announcement}, timeout=DECISION_SECONDS))[0]:
             return True
     except asyncio.CancelledError:
-        raise unknown_outcome() from None  # cancelled again: who did that is in a hurry
+        raise unknown_outcome() from None  # a second cancellation does not wait
     raise unknown_outcome()
 
 
 async def given_back(session: SessionState) -> None:
     """Wait until other processes have the table locks and the values of sequences that the session has given up.
 
-    The client's next NOWAIT or nextval at another node counts on that. No safety does, so the wait is short.
+    The client's next NOWAIT or nextval at another node counts on that. Safety does not depend on it, so the wait is
+    short.
     """
     answers, owner = session.instance.catalog.sequences.give_up(session.sequences.spares), session.lock_owner
     if owner.releasing is not None:
@@ -102,7 +114,7 @@ async def given_back(session: SessionState) -> None:
 
 
 def keep_tables(session: SessionState, change: LoneChange) -> None:
-    """As `finish_in_background`, for a lone change. It has nothing but table locks."""
+    """Keep the table locks of an undecided lone change until it is decided, while the session goes on."""
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     locks = session.instance.catalog.locks
     change.on_end = lambda _: locks.release_all(owner)
@@ -115,10 +127,10 @@ def finish_in_background(
     advisory: SessionLocks,
     drop_temporary: Callable[[], None],
 ) -> None:
-    """Go on without knowing whether a commit succeeds: its locks and notifications stay until it is decided.
+    """Let the session go on while its commit is undecided. The locks and notifications stay until the decision.
 
-    Whoever got one of the locks now would not know of an index that the commit may yet bring. When nobody can tell how
-    it ended, they stay as long as this membership, and nobody is notified.
+    A transaction that got one of the locks now would not know of an index that the commit may yet bring. If the outcome
+    is never learned, the locks stay until this process's membership ends, and no listener is notified.
     """
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     catalog = session.instance.catalog
@@ -132,7 +144,7 @@ def finish_in_background(
         unlock()
         if notify is not None:
             notify(committed)
-        if session.ended:  # it could not know of temporary tables that this commit has brought
+        if session.ended:  # when it closed, it could not see the temporary tables of this commit
             drop_temporary()
 
     transaction.on_end = ended

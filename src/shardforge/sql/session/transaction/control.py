@@ -50,16 +50,22 @@ class TransactionControl(SessionState):
         self.timer = TransactionTimer(self)
 
     def park_commit(self) -> Parked | None:
-        """The commit of what is open, if it only has to hand over writes. None: it takes `commit`."""
+        """Return the open transaction's commit as a parked statement, if it only has to hand over writes.
+
+        Return None if there is more to do, or nothing was written. The caller then awaits `commit`.
+        """
         transaction = self._transaction
         if transaction is None or not transaction.has_written or not self.commits_plainly:
             return None
         return ParkedCommit(self, transaction) if self.settings.fast_paths else None
 
     def try_conclude(self) -> bool:
-        """End a transaction whose parked commit has succeeded. False: `commit` has to wait for the rest of that."""
+        """End the transaction after its parked commit has succeeded.
+
+        Return False if something is left that needs waiting. `commit` then does the rest.
+        """
         self._reset(committed=True)
-        if self.advisory.transactional or self.channels.deliveries or self._gives_back():
+        if self.advisory.transactional or self.channels.deliveries or self._has_to_give_back():
             return False
         self.advisory.journal.clear()
         self.has_lasting_effects = True
@@ -67,17 +73,20 @@ class TransactionControl(SessionState):
         return True
 
     def conclude_alone(self) -> None:
-        """A `RoutedChange` is committed. If one of its functions has begun a transaction, that ends as usual."""
+        """End the implicit transaction after a leader has committed a `RoutedChange`.
+
+        If a function of the statement has begun a transaction in the session, that one ends in the usual way.
+        """
         self.has_lasting_effects = True
         if self._transaction is None:
             self._reset(committed=True)
             self.instance.telemetry.committed(self.database)
 
     async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
-        """Commit what is open and end the block; False when the block had failed and was rolled back instead.
+        """Commit the open transaction and end the block. Return False if the block had failed, and was rolled back.
 
-        `midway`: the statement goes on afterwards, so a cancellation that comes too late for the commit is raised.
-        `parked`: the commit has begun.
+        With `midway`, the statement goes on after the commit, as a procedure does. A cancellation that came too late to
+        stop the commit is then raised afterwards. `parked` is given if the commit has already been sent.
         """
         if self.status == "E":
             await self.rollback()
@@ -89,7 +98,7 @@ class TransactionControl(SessionState):
         try:
             plain = parked is not None or self.commits_plainly
             if not plain and not await preemptible(on_commit.before_commit(self, transaction)):
-                await self._ended(committed=False)
+                await self._clean_up(committed=False)
                 return True
             if transaction is not None:
                 if self.overlay is not None:
@@ -97,7 +106,7 @@ class TransactionControl(SessionState):
                 cancelled = await commit.decide(self.instance, transaction, parked)
         except BaseException as error:  # noqa: BLE001 - it is raised again
             failure = error
-        if transaction is not None and transaction.undecided:  # or it is answered before a majority has it
+        if transaction is not None and transaction.undecided:  # also if it was answered before a majority has it
             commit.finish_in_background(self, transaction, logged, self.advisory, self.runner.drop_temporary)
         if failure is not None:
             if transaction is not None and isinstance(failure, DatabaseError):
@@ -110,26 +119,29 @@ class TransactionControl(SessionState):
             self.instance.telemetry.committed(self.database)
             if logged is not None and not transaction.undecided:
                 announcement = commit.publish(self, transaction, logged)
-        if (await commit.conclude(announcement, self._ended) or cancelled) and midway:
+        if (await commit.conclude(announcement, self._clean_up) or cancelled) and midway:
             raise asyncio.CancelledError
         return True
 
     async def _abandon(self, transaction: Transaction | None) -> None:
-        """The tables are unlocked also if this is cancelled while other processes give up the transaction's rows."""
+        """Roll back a transaction that the session has let go of, and release all that the session held for it.
+
+        The tables are unlocked even if this is cancelled while other processes release the transaction's rows.
+        """
         if transaction is None:
-            await self._ended(committed=False)
+            await self._clean_up(committed=False)
         else:
-            await followed_by(transaction.rollback(), partial(self._ended, committed=False))
+            await followed_by(transaction.rollback(), partial(self._clean_up, committed=False))
 
     async def rollback(self) -> None:
-        """Roll back what is open and end the block."""
+        """Roll back the open transaction and end the block."""
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
             self.instance.telemetry.rolled_back(self.database)
         await self._abandon(transaction)
 
     def _reset(self, *, committed: bool) -> None:
-        """The part of a transaction's end that never waits. It may be repeated."""
+        """Do the part of a transaction's end that never waits. It is safe to call this twice."""
         self.status = "I"
         self.overlay = None
         self.routines.bound = None
@@ -149,7 +161,8 @@ class TransactionControl(SessionState):
             self._context.transaction_ended()
         self.adopt_transaction_defaults()
 
-    async def _ended(self, *, committed: bool) -> None:
+    async def _clean_up(self, *, committed: bool) -> None:
+        """Do all that follows a commit or a rollback: `_reset`, and then the steps that may wait."""
         self._reset(committed=committed)
         if self.advisory.transactional:
             await self.advisory.rollback_to(0)
@@ -158,30 +171,38 @@ class TransactionControl(SessionState):
             await end_cursors(self.cursors, committed=committed)
         if self.channels.deliveries:
             await self.channels.delivered()
-        if self._gives_back():
+        if self._has_to_give_back():
             await commit.given_back(self)
 
-    def _gives_back(self) -> bool:
+    def _has_to_give_back(self) -> bool:
+        """Whether the session has table locks or unused values of sequences to give back to other processes."""
         return self.lock_owner.releasing is not None or bool(self.sequences.spares.by_storage)
 
     def _unlock(self) -> None:
-        """Give back the tables that the transaction has locked, and close its large objects."""
+        """Release the tables that the transaction has locked, and close its large objects."""
         if self.lock_owner.held:
             self.instance.catalog.locks.release_all(self.lock_owner)
         if self.large_objects.opened:
             self.large_objects.close_since(frozenset())
 
     async def finish_implicit(self) -> None:
-        """Commit the implicit transaction, if no BEGIN has been given."""
+        """Commit the implicit transaction, if there is one. A block stays open."""
         if self.has_implicit_transaction:
             await self.commit()
 
     async def cause_of(self, error: DatabaseError) -> DatabaseError:
-        """The error to tell for a statement that has failed. It is asked before `fail`."""
+        """Return the error to report for a failed statement: `error`, or the loss of row locks that may have caused it.
+
+        Call this before `fail`, which lets go of the transaction.
+        """
         return error if self._transaction is None else await self._transaction.cause_of(error)
 
     async def fail(self) -> None:
-        """A statement has failed: the block, or the implicit transaction, can only be rolled back."""
+        """Clean up after a statement has failed.
+
+        An implicit transaction is rolled back. A block becomes a failed block, which accepts only its end or ROLLBACK
+        TO. It releases at once whatever no savepoint can bring back.
+        """
         if self.status == "I":
             await self.rollback()
             return
@@ -216,16 +237,20 @@ class ParkedCommit(Parked):
         self._process = self._session.coordinator.commit(self.transaction, self.wake)
 
     def give_up(self) -> None:
-        """The attempt that is under way goes on, but no other follows."""
+        """Stop retrying the commit. An attempt that is under way goes on."""
         assert self._process is not None, "it was sent"
         self._process.abandon()
 
     def try_finish(self) -> Outcome | None:
-        """End the transaction. One that was answered before a majority has it must keep its tables (rule R7)."""
+        """End the session's transaction if the commit is decided and nothing else needs waiting.
+
+        A commit that was answered before a majority has it must keep its table locks (rule R7), so `finish` ends that
+        one.
+        """
         return _COMMITTED if self.transaction.committed and run_to_end(self._session.try_conclude) else None
 
     async def finish(self) -> Outcome | None:
-        """End the transaction, whatever has become of it."""
+        """End the session's transaction, whether the commit has succeeded, has failed or is undecided."""
         await self._session.commit(parked=self)
         return _COMMITTED
 

@@ -1,7 +1,7 @@
-"""A statement that is a transaction by itself is run again when it fails with 40001 at READ COMMITTED.
+"""Runs a statement again if it was a transaction by itself and has failed with 40001 at READ COMMITTED.
 
-Its client could do no more than that, and programs written for PostgreSQL do not expect the error at this level. Each
-protocol knows whether its statement was alone, and whether the client has heard anything of it.
+Its client could do no more than repeat it, and programs written for PostgreSQL do not expect that error at this level.
+The protocol decides whether the statement was alone, and whether the client has seen any of its answers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ async def repeated(
     take_back: Callable[[], bool],
     again: Callable[[], Awaitable[T]],
 ) -> T:
-    """The result of `again`, after a statement or its implicit commit has failed. Raises the error for the client.
+    """Run a failed statement `again` while its error allows that, and return the result. Raises the last error.
 
     `take_back` withdraws the statement's answers. It returns False if the statement was not alone in its transaction,
     or if the client may have seen one of them.
@@ -32,7 +32,7 @@ async def repeated(
     repetitions = 0
     while True:
         failure = await session.cause_of(failure)
-        if repetitions == REPETITIONS_MAX or not _may_pass(session, failure) or not take_back():
+        if repetitions == REPETITIONS_MAX or not _may_repeat(session, failure) or not take_back():
             raise failure
         repetitions += 1
         await session.rollback()
@@ -43,8 +43,12 @@ async def repeated(
             failure = error
 
 
-def _may_pass(session: TransactionControl, failure: DatabaseError) -> bool:
-    """A 40001 that a function raises is a QueryError. Without a leader, the client has waited long enough."""
+def _may_repeat(session: TransactionControl, failure: DatabaseError) -> bool:
+    """Whether running the statement again is safe, and may succeed.
+
+    A 40001 that a user's function raises is a QueryError, and is not repeated. Nor is the lack of a leader, for which
+    the client has already waited long enough.
+    """
     if not isinstance(failure, TransactionError) or failure.sqlstate != "40001" or isinstance(failure, NoLeaderError):
         return False
     if session.in_block or session.has_lasting_effects:
