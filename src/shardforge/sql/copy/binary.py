@@ -11,6 +11,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
+from shardforge.sql.copy.lines import bad_format
 from shardforge.sql.types.base import bad_binary
 
 SIGNATURE = b"PGCOPY\n\xff\r\n\0"
@@ -25,10 +26,6 @@ _FLAG_OIDS = 1 << 16
 _CRITICAL_FLAGS = 0xFFFF << 16
 
 BinaryField = bytes | None
-
-
-def _bad(message: str) -> QueryError:
-    return QueryError(message, "22P04")
 
 
 class BinaryReader:
@@ -63,7 +60,7 @@ class BinaryReader:
             if not self.started:
                 self.failure = self._truncated_header()
             elif len(self._rest) >= _COUNT.size:
-                self.failure = _bad("unexpected EOF in COPY data")
+                self.failure = bad_format("unexpected EOF in COPY data")
         return records
 
     def read(self) -> list[list[BinaryField]]:
@@ -73,7 +70,7 @@ class BinaryReader:
         try:
             if self.started or self._read_header():
                 if self._ended and self._rest:
-                    raise _bad("received copy data after EOF marker")
+                    raise bad_format("received copy data after EOF marker")
                 self._take_records(records)
         except QueryError as error:
             self.failure = error
@@ -84,16 +81,16 @@ class BinaryReader:
         """Read the header, and return False if it is not complete yet."""
         held = self._rest
         if not SIGNATURE.startswith(held[: len(SIGNATURE)]):
-            raise _bad("COPY file signature not recognized")
+            raise bad_format("COPY file signature not recognized")
         if len(held) < len(HEADER):
             return False
         flags, extension = _WORDS.unpack_from(held, len(SIGNATURE))
         if flags & _FLAG_OIDS:
-            raise _bad("invalid COPY file header (WITH OIDS)")
+            raise bad_format("invalid COPY file header (WITH OIDS)")
         if flags & _CRITICAL_FLAGS:
-            raise _bad("unrecognized critical flags in COPY file header")
+            raise bad_format("unrecognized critical flags in COPY file header")
         if extension < 0:
-            raise _bad("invalid COPY file header (missing length)")
+            raise bad_format("invalid COPY file header (missing length)")
         if len(held) < len(HEADER) + extension:
             return False
         self._rest = held[len(HEADER) + extension :]
@@ -104,12 +101,12 @@ class BinaryReader:
         """Return the error for a stream that ends inside its header."""
         length = len(self._rest) - len(SIGNATURE)
         if length < 0:
-            return _bad("COPY file signature not recognized")
+            return bad_format("COPY file signature not recognized")
         if length < _LENGTH.size:
-            return _bad("invalid COPY file header (missing flags)")
+            return bad_format("invalid COPY file header (missing flags)")
         if length < _WORDS.size:
-            return _bad("invalid COPY file header (missing length)")
-        return _bad("invalid COPY file header (wrong length)")
+            return bad_format("invalid COPY file header (missing length)")
+        return bad_format("invalid COPY file header (wrong length)")
 
     def _take_records(self, records: list[list[BinaryField]]) -> None:
         data, position, width = self._rest, 0, self._width
@@ -119,10 +116,10 @@ class BinaryReader:
                 self._ended = True
                 position += _COUNT.size
                 if position < len(data):
-                    raise _bad("received copy data after EOF marker")
+                    raise bad_format("received copy data after EOF marker")
                 break
             if count != width:
-                raise _bad(f"row field count is {count}, expected {width}")
+                raise bad_format(f"row field count is {count}, expected {width}")
             read = self._record(data, position + _COUNT.size)
             if read is None:
                 break
@@ -140,7 +137,7 @@ class BinaryReader:
             position += _LENGTH.size
             if length < 0:
                 if length != -1:
-                    raise _bad("invalid field size")
+                    raise bad_format("invalid field size")
                 fields.append(None)
                 continue
             if position + length > end:

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from json.encoder import encode_basestring as quote
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Timestamp
@@ -28,6 +28,7 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
+from shardforge.sql.parse import Node
 from shardforge.sql.parse.options import flag
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.results.outcome import Outcome, Row
@@ -36,7 +37,6 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
 from shardforge.txn.feeds.feed import COALESCE_SECONDS, Feed, changes, rows_at
 
-Node = dict[str, Any]
 OPTION = "changefeed"
 _OPTIONS = (OPTION, "cursor", "initial_scan", "resolved", "until")
 RESOLVED_SECONDS = 1.0

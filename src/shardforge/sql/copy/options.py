@@ -7,17 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.copy.format import CopyFormat, OnError
+from shardforge.sql.parse import Node
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.encodings import encoding_named
 from shardforge.sql.types.registry import input_function
-
-Node = dict[str, Any]
 
 _KNOWN = ignored_options("COPY") | frozenset(
     (

@@ -32,6 +32,7 @@ from shardforge.sql.copy.format import (
 from shardforge.sql.copy.from_stdin import CopyIn, Insertion
 from shardforge.sql.copy.options import column_list, copy_format, with_columns
 from shardforge.sql.copy.skipping import SkippedRows
+from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.results.outcome import Outcome, Row
@@ -46,8 +47,6 @@ from shardforge.sql.types.registry import (
     send_function,
 )
 from shardforge.storage.rows.packing import unpacked
-
-Node = dict[str, Any]
 
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.passwords import login_key
 from shardforge.sql.replication import pauses
 from shardforge.sql.replication.decoder import Decoder
 from shardforge.sql.replication.options import TEXT_MAX, is_on, options_of
-from shardforge.sql.replication.pgoutput import lsn_of, lsn_text
+from shardforge.sql.replication.pgoutput import LSN_FORM, lsn_of, lsn_text
 from shardforge.sql.replication.sender import Sender
 from shardforge.sql.replication.slots import SessionSlots
 from shardforge.sql.session.commands.dispatch import text_columns
@@ -30,7 +30,6 @@ _COMMAND: Final = re.compile(
     r"|(?:PAUSE|RESUME)_SUBSCRIPTION)\b"
 )
 _TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
-_POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 _OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
 _IDENTITY: Final = tuple(
     OutputColumn(ColumnId(-1 - place), name, oids.INT4 if name == "timeline" else oids.TEXT)
@@ -113,7 +112,7 @@ async def run(session: TransactionControl, text: str) -> Outcome | Sender:
         return await _start(session, words)
     if words.take("PAUSE_SUBSCRIPTION"):
         name, position = words.value(), words.value()
-        if words.options() or not _POSITION.fullmatch(position):
+        if words.options() or not LSN_FORM.fullmatch(position):
             raise _syntax_error()
         place = await pauses.pause(session, name, lsn_of(position))
         return Outcome("PAUSE_SUBSCRIPTION", text_columns("place"), [(place,)])
@@ -161,7 +160,7 @@ async def _start(session: TransactionControl, words: _Words) -> Sender:
     if not (name and words.take("LOGICAL")):
         raise physical()
     asked, options = words.value(), words.options()
-    if not _POSITION.fullmatch(asked):
+    if not LSN_FORM.fullmatch(asked):
         raise _syntax_error()
     if session.in_block:
         raise TransactionError("START_REPLICATION cannot run inside a transaction block", "25001")

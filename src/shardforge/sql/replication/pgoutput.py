@@ -5,6 +5,7 @@ Source: PostgreSQL 15, chapters 55.4 (streaming replication) and 55.9 (logical r
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
@@ -21,6 +22,8 @@ DELETE: Final = ord("D")
 TRUNCATE: Final = ord("T")
 MESSAGE: Final = ord("M")
 OF_ROWS: Final = (INSERT, UPDATE, DELETE)
+LSN_FORM: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
+"""The texts that `lsn_of` can read."""
 DATA_HEADER: Final = 25
 """The bytes of a data message before the message of pgoutput that it carries."""
 

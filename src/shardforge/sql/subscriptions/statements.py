@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, Final
@@ -19,7 +18,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, dropped_object
 from shardforge.sql.ddl.names import strings
 from shardforge.sql.ddl.replication.options import Options
-from shardforge.sql.replication.pgoutput import lsn_of, lsn_text
+from shardforge.sql.replication.pgoutput import LSN_FORM, lsn_of, lsn_text
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
@@ -30,7 +29,6 @@ from shardforge.sql.subscriptions.source import Source, local_table
 _NEWER: Final = ("origin", "failover", "run_as_owner", "password_required")
 _LASTING: Final = ("slot_name", "synchronous_commit", "binary", "streaming", "disable_on_error", *_NEWER)
 _AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_phase")
-_POSITION: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 
 
 async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
@@ -196,7 +194,7 @@ async def _position_to_skip(session: SessionState, found: Subscription, text: st
     """Check the position of ALTER SUBSCRIPTION ... SKIP, and return it, or 0 for NONE."""
     if text == "none":
         return 0
-    if not _POSITION.fullmatch(text) or not lsn_of(text):
+    if not LSN_FORM.fullmatch(text) or not lsn_of(text):
         raise QueryError(f"invalid WAL location (LSN): {text}", "22023")
     applied = positions.decode_applied(await session.coordinator.read_latest(positions.applied_key(found.id)))
     if lsn_of(text) < applied.position:

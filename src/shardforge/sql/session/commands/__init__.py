@@ -7,11 +7,10 @@ subscriptions are found in `Instance.features`, and all others go to `sql.ddl`. 
     alter_system      ALTER SYSTEM
     call              DO and CALL
     concurrently      DDL that needs several transactions
-    create_table_as   CREATE TABLE AS and SELECT INTO
     explain           EXPLAIN
     explain_formats   its output as JSON, YAML and XML
-    materialized      CREATE and REFRESH MATERIALIZED VIEW
     prepared_sql      PREPARE, EXECUTE and DEALLOCATE; DECLARE, FETCH, MOVE and CLOSE
+    query_tables      CREATE TABLE AS, SELECT INTO, and CREATE and REFRESH MATERIALIZED VIEW
     revalidation      the one UPDATE that `pg_constraint` accepts
     rules             a statement that rules have replaced with others
     set_constraints   SET CONSTRAINTS

@@ -8,12 +8,11 @@ from typing import Any
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.parse import Node
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
-
-Node = dict[str, Any]
 
 
 async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:

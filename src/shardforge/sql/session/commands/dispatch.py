@@ -13,14 +13,14 @@ from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.set_clauses import constant, value_of
+from shardforge.sql.parse import Node
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session.commands import (
     alter_system,
     concurrently,
-    create_table_as,
     explain,
-    materialized,
     prepared_sql,
+    query_tables,
     revalidation,
     rules,
     set_constraints,
@@ -41,7 +41,6 @@ from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.transaction import commit_key, read_only, shared_snapshots
 from shardforge.sql.session.transaction.control import TransactionControl
 
-Node = dict[str, Any]
 Run = Callable[[TransactionControl, Node, Prepared, Sequence[Any]], Awaitable[Outcome]]
 
 TEXT = 25
@@ -361,9 +360,9 @@ _TABLE: dict[str, Run] = {
     "ExplainStmt": explain.run,
     "DoStmt": calling.do,
     "CallStmt": calling.call,
-    "CreateTableAsStmt": create_table_as.run,
-    "SelectStmt": create_table_as.run,
+    "CreateTableAsStmt": query_tables.create,
+    "SelectStmt": query_tables.create,
     **dict.fromkeys(("InsertStmt", "UpdateStmt", "DeleteStmt"), rules.run),
-    "RefreshMatViewStmt": materialized.refresh,
+    "RefreshMatViewStmt": query_tables.refresh,
     **dict.fromkeys(_REFUSED, _refused),
 }

@@ -10,6 +10,7 @@ from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.parse import Node
 from shardforge.sql.routines.fragments import with_places
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.results.cursors import Cursor, RowSource, close_cursors, counted, fetched, once
@@ -17,7 +18,6 @@ from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.table_locks import prepare_locked
 
-Node = dict[str, Any]
 FETCH_ALL = 2**63 - 1
 
 

@@ -11,11 +11,10 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
-
-Node = dict[str, Any]
 
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:

@@ -7,14 +7,12 @@ number of all entries has doubled, which costs a constant time for each entry.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.instance import Instance
 
 SPARE: Final = 2_000
 """The entries may grow by this number besides, so that a small catalog is not searched often."""

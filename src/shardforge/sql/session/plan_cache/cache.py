@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from shardforge.scheduler.waiting import Signal
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.plan_cache.prepared import Prepared
-    from shardforge.sql.session.plan_cache.templates import Form
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.templates import Form
 
 T = TypeVar("T")
 

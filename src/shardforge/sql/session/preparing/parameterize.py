@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
@@ -32,16 +32,14 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
 from shardforge.sql.session.preparing.list_parameters import counted_from_end, with_arrays
 from shardforge.sql.session.preparing.literal_nodes import LiteralNodes
+from shardforge.sql.session.preparing.lookup import Request
+from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.rules import rules_for
 from shardforge.sql.session.preparing.statements import UNKNOWN_TYPES, planned
 from shardforge.sql.session.preparing.tree_equality import compare, folded
+from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.preparing.lookup import Request
-    from shardforge.sql.session.preparing.recording import RecordingCatalog
-    from shardforge.sql.session.settings.values import Settings
-    from shardforge.sql.session.state import SessionState
 
 _TYPES: Final[Mapping[str, int | None]] = {
     INT4: oids.INT4,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import BindEnvironment, bind_statement
@@ -22,7 +22,7 @@ from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.parse import parse_expression
+from shardforge.sql.parse import Node, parse_expression
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.session.plan_cache.prepared import Prepared, Step
 from shardforge.sql.stored.rules import (
@@ -40,7 +40,6 @@ from shardforge.sql.stored.rules import (
     without_rules,
 )
 
-Node = dict[str, Any]
 _EVENTS: Final = {"InsertStmt": INSERT, "UpdateStmt": UPDATE, "DeleteStmt": DELETE}
 _WORDS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
 _RIGHTS: Final = {INSERT: "a", UPDATE: "w", DELETE: "d"}

@@ -7,19 +7,16 @@ takes the cells of each list as one parameter.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.parse import Statement
 from shardforge.sql.parse.literal_rows import Marked
 from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.rules import rules_for
 from shardforge.sql.session.preparing.statements import planned
-
-if TYPE_CHECKING:
-    from shardforge.sql.session.preparing.recording import RecordingCatalog
-    from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.state import SessionState
 
 
 def key(marked: Marked, scope: object) -> tuple[object, ...] | None:

@@ -58,7 +58,6 @@ class LargeObjects:
     def __init__(self, session: SessionState) -> None:
         self._session = session
         self._known: LargeObjectStore | None = None
-        self._next = 0
         self.opened: dict[int, _Descriptor] = {}
 
     # ---- where they are --------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.spilling.held_rows import HeldRows, Stretch, let_go
 from shardforge.sql.execute.spilling.spools import Spools
 from shardforge.sql.routines.fragments import Rows
-from shardforge.sql.session.results.outcome import Outcome, Row
+from shardforge.sql.session.results.outcome import Batches, Outcome, Row
 
 
 class RowSource:
@@ -52,7 +52,7 @@ class RowSource:
     async def close(self) -> None:
         """Close the stream, and drop the rows that were not fetched."""
         self._batch, self._at, self.exhausted = [], 0, True
-        await _close(self._batches)
+        await Batches(self._batches).aclose()
 
 
 class Cursor:
@@ -247,13 +247,7 @@ async def later(run: Callable[[], Awaitable[Outcome]]) -> AsyncIterator[list[Row
         async for batch in batches:
             yield batch
     finally:
-        await _close(batches)
-
-
-async def _close(batches: AsyncIterator[list[Row]]) -> None:
-    close = getattr(batches, "aclose", None)
-    if close is not None:
-        await close()
+        await Batches(batches).aclose()
 
 
 async def once(rows: list[Row]) -> AsyncIterator[list[Row]]:

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.privileges import Access, access_of, rights_of
-from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.session.settings.search_path import is_long, names_in, schemas_of
-
-if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot
-    from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.settings.values import Settings
 
 _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 

@@ -11,14 +11,12 @@ Source: PostgreSQL 15, src/backend/commands/variable.c (check_role, check_sessio
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.roles import may_become
-
-if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 ROLE: Final = "role"
 SESSION: Final = "session_authorization"

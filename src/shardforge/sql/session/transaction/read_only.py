@@ -7,16 +7,14 @@ Source: PostgreSQL 15, ExecCheckXactReadOnly (execMain.c), ClassifyUtilityComman
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from shardforge.errors import TransactionError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.names import sql_words
+from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
-
-Node = dict[str, Any]
 
 _STRENGTHS = {
     "LCS_FORKEYSHARE": "FOR KEY SHARE",

@@ -1,4 +1,7 @@
-"""CREATE and REFRESH MATERIALIZED VIEW: the query runs in the session, and its rows go into the view's table."""
+"""The statements that fill a table from a query: CREATE TABLE AS, SELECT INTO, and those of materialized views.
+
+Each makes or empties the table by DDL, and then runs an INSERT of the query in the session.
+"""
 
 from __future__ import annotations
 
@@ -7,22 +10,70 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.ddl import create_table_for_query
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.dispatch import on_current_catalog
 from shardforge.sql.ddl.views import materialized
+from shardforge.sql.parse import Node
+from shardforge.sql.session.commands import prepared_sql
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.ddl.restricted import as_owner
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.statements import carried_query
 from shardforge.sql.session.results.cursors import spooled
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
+from shardforge.sql.session.transaction.table_locks import prepare_locked
 
-Node = dict[str, Any]
+
+async def create(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
+    """Run CREATE TABLE AS, SELECT INTO or CREATE MATERIALIZED VIEW."""
+    if session.read_only:
+        raise read_only.refusal(read_only.command_name(prepared.node))
+    if node.get("objtype") == "OBJECT_MATVIEW":
+        return await _create_view(session, node, prepared)
+    into = node.get("intoClause") or node["into"]
+    query, types = carried_query(prepared.node), prepared.parameter_types
+    assert query is not None, "both have one"
+    statement, variables = prepared.statement, prepared.variables
+    if "ExecuteStmt" in query:
+        executed, params = prepared_sql.executed(session, query["ExecuteStmt"], prepared.text)
+        statement, types, variables = executed.parsed(), executed.parameter_types, executed.variables
+        query = statement.node
+        if not query.keys() & {"SelectStmt"}:
+            raise QueryError("prepared statement is not a SELECT", "42809")
+    context = session.context()
+    context.transaction = session.transaction()
+    inner = await prepare_locked(session, replace(statement, node=query), types, variables, part=None)
+    prepared.take_miss(inner)
+    if inner.columns is None:
+        raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
+    exists_ok = node.get("if_not_exists", False)
+    with context.transaction.as_of_now():
+        made = await create_table_for_query(into, inner.columns, SessionDdl(session), exists_ok)
+    if made is None or into.get("skipData"):
+        return Outcome("CREATE TABLE AS")
+    insert = {"relation": materialized.computed(session.catalog, made), **_source_of_insert(query)}
+    filling = replace(statement, node={"InsertStmt": insert})
+    filled = await session.runner.run(session.runner.prepare_parsed(filling, types, variables=variables), params)
+    count = int(filled.tag.rsplit(" ", 1)[1])
+    return Outcome(f"SELECT {count}")
 
 
-async def create(session: SessionState, node: Node, prepared: Prepared) -> Outcome:
+def _source_of_insert(query: Node) -> Node:
+    """The query as parts of an INSERT. A WITH that has changes becomes the INSERT's, as only the top level has such."""
+    select = query.get("SelectStmt", {})
+    clause = select.get("withClause")
+    if clause is None or all("SelectStmt" in cte["CommonTableExpr"]["ctequery"] for cte in clause["ctes"]):
+        return {"selectStmt": query}
+    rest = {key: value for key, value in select.items() if key != "withClause"}
+    return {"withClause": clause, "selectStmt": {"SelectStmt": rest}}
+
+
+async def _create_view(session: SessionState, node: Node, prepared: Prepared) -> Outcome:
     """CREATE MATERIALIZED VIEW [IF NOT EXISTS] ... [WITH NO DATA]."""
     context = session.context()
     context.transaction = session.transaction()
@@ -68,7 +119,7 @@ async def _run(session: SessionState, prepared: Prepared, node: Node) -> Outcome
 
 
 async def _fill(session: SessionState, ddl: Ddl, table: Table, prepared: Prepared) -> int:
-    """Insert the query's rows; how many there are."""
+    """Insert the rows of a materialized view's query, and return their number."""
     insert = {"relation": materialized.computed(ddl.catalog, table), "selectStmt": _rows_of(ddl, table)}
     filled = await _run(session, prepared, {"InsertStmt": insert})
     with session.transaction().as_of_now():
