@@ -21,7 +21,6 @@ from typing import NamedTuple
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Timestamp
-from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.policies import limited_by
@@ -31,7 +30,7 @@ from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.parse import Node
 from shardforge.sql.parse.options import flag
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.results.outcome import Outcome, Row
+from shardforge.sql.session.results.outcome import Outcome, Row, typed_columns
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
@@ -41,17 +40,7 @@ OPTION = "changefeed"
 _OPTIONS = (OPTION, "cursor", "initial_scan", "resolved", "until")
 RESOLVED_SECONDS = 1.0
 
-COLUMNS = tuple(
-    OutputColumn(ColumnId(-1 - offset), name, type_oid)
-    for offset, (name, type_oid) in enumerate(
-        [
-            ("timestamp", oids.INT8),
-            ("event", oids.TEXT),
-            ("before", oids.TEXT),
-            ("after", oids.TEXT),
-        ]
-    )
-)
+COLUMNS = typed_columns({"timestamp": oids.INT8, "event": oids.TEXT, "before": oids.TEXT, "after": oids.TEXT})
 
 
 class Options(NamedTuple):

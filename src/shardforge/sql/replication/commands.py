@@ -11,7 +11,6 @@ from typing import Final
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.ids import Timestamp
-from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.passwords import login_key
 from shardforge.sql.replication import pauses
 from shardforge.sql.replication.decoder import Decoder
@@ -19,8 +18,7 @@ from shardforge.sql.replication.options import TEXT_MAX, is_on, options_of
 from shardforge.sql.replication.pgoutput import LSN_FORM, lsn_of, lsn_text
 from shardforge.sql.replication.sender import Sender
 from shardforge.sql.replication.slots import SessionSlots
-from shardforge.sql.session.commands.dispatch import text_columns
-from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.outcome import Outcome, text_columns, typed_columns
 from shardforge.sql.session.transaction import shared_snapshots
 from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.types import oids
@@ -31,9 +29,8 @@ _COMMAND: Final = re.compile(
 )
 _TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
 _OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
-_IDENTITY: Final = tuple(
-    OutputColumn(ColumnId(-1 - place), name, oids.INT4 if name == "timeline" else oids.TEXT)
-    for place, name in enumerate(("systemid", "timeline", "xlogpos", "dbname"))
+_IDENTITY: Final = typed_columns(
+    {"systemid": oids.TEXT, "timeline": oids.INT4, "xlogpos": oids.TEXT, "dbname": oids.TEXT}
 )
 _CREATED: Final = text_columns("slot_name", "consistent_point", "snapshot_name", "output_plugin")
 

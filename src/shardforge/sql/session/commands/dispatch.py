@@ -10,7 +10,7 @@ from typing import Any
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.sql.bind.environment import Variables
-from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.ddl import execute_ddl
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.parse import Node
@@ -33,7 +33,7 @@ from shardforge.sql.session.ddl.leftovers import forget_leftovers
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.resources import temporary
 from shardforge.sql.session.results.cursors import close_cursors
-from shardforge.sql.session.results.outcome import Outcome
+from shardforge.sql.session.results.outcome import Outcome, text_columns
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.settings.roles import SESSION
@@ -43,17 +43,11 @@ from shardforge.sql.session.transaction.control import TransactionControl
 
 Run = Callable[[TransactionControl, Node, Prepared, Sequence[Any]], Awaitable[Outcome]]
 
-TEXT = 25
 _BEGIN_TAGS = {"TRANS_STMT_BEGIN": "BEGIN", "TRANS_STMT_START": "START TRANSACTION"}
 _OF_PREPARED = {
     "TRANS_STMT_COMMIT_PREPARED": "COMMIT PREPARED",
     "TRANS_STMT_ROLLBACK_PREPARED": "ROLLBACK PREPARED",
 }
-
-
-def text_columns(*names: str) -> tuple[OutputColumn, ...]:
-    """Result columns of type text."""
-    return tuple(OutputColumn(ColumnId(-1 - offset), name, TEXT) for offset, name in enumerate(names))
 
 
 def result_columns(
@@ -64,7 +58,7 @@ def result_columns(
         case {"VariableShowStmt": {"name": "all"}}:
             return text_columns("name", "setting", "description")
         case {"VariableShowStmt": {"name": shard_view.NAME}}:
-            return shard_view.columns()
+            return shard_view.COLUMNS
         case {"VariableShowStmt": {"name": name}}:
             return text_columns(name if "." in name else parameter(name).name)
         case {"CallStmt": call}:

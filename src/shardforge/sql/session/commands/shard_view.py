@@ -16,10 +16,10 @@ from shardforge.shard.calls.messages import Describe, Description
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import ShardDescriptor
-from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.results.outcome import typed_columns
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
@@ -28,22 +28,19 @@ from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, e
 NAME = "shards"
 ANSWER_SECONDS = 1.0
 _BOOL, _INT8, _TEXT = 16, 20, 25
-_COLUMNS = (
-    ("shard", _INT8),
-    ("start_key", _TEXT),
-    ("end_key", _TEXT),
-    ("epoch", _INT8),
-    ("leader", _INT8),
-    ("voters", _TEXT),
-    ("bytes", _INT8),
-    ("sticky", _BOOL),
+COLUMNS = typed_columns(
+    {
+        "shard": _INT8,
+        "start_key": _TEXT,
+        "end_key": _TEXT,
+        "epoch": _INT8,
+        "leader": _INT8,
+        "voters": _TEXT,
+        "bytes": _INT8,
+        "sticky": _BOOL,
+    }
 )
 _EDGES = {b"": "min", b"t": "max"}
-
-
-def columns() -> tuple[OutputColumn, ...]:
-    """The result columns."""
-    return tuple(OutputColumn(ColumnId(-1 - offset), name, oid) for offset, (name, oid) in enumerate(_COLUMNS))
 
 
 async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[tuple[Any, ...]]:

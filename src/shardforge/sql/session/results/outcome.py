@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, Final, Protocol
 
-from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.types import oids
 from shardforge.storage.rows.packing import unpacked
 
 Row = tuple[Any, ...]
@@ -128,6 +129,16 @@ class Outcome:
     def complete(self, count: int) -> str:
         """Return the command tag, given that `count` rows were sent."""
         return self.tag if self.packed_batches is None or self.is_counted else f"{self.tag} {count}"
+
+
+def typed_columns(types: dict[str, int]) -> tuple[OutputColumn, ...]:
+    """Return the result columns of a command, given the type of each by its name."""
+    return tuple([OutputColumn(ColumnId(-1 - place), name, types[name]) for place, name in enumerate(types)])
+
+
+def text_columns(*names: str) -> tuple[OutputColumn, ...]:
+    """Return the result columns of a command that all have the type text."""
+    return typed_columns(dict.fromkeys(names, oids.TEXT))
 
 
 def selected(columns: tuple[OutputColumn, ...] | None, rows: list[Row] | None) -> Outcome | None:
