@@ -57,9 +57,7 @@ COMPILED: Final = {
     "shard.transport": "peers",
     "sql.bulk": "framing",
     "sql.catalog": "stale store tablelocks",
-    "sql.execute": (
-        "access accumulators context cursors ordering pairs read_ahead row_reader rows scan_condition usage"
-    ),
+    "sql.execute": ("access accumulators context cursors ordering pairs read_ahead row_reader rows scan_condition"),
     "sql.execute.operators": "aggregation apply basic distinct index_join joins scans sorting",
     "sql.execute.expressions": "common_forms",
     "sql.execute.spilling": "accounts merge_sort sizes spools",
@@ -87,7 +85,7 @@ COMPILED: Final = {
     "storage.rocksdb": "engine memory snapshot walk",
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
-    "telemetry": "counters statement_tallies ways",
+    "telemetry": "counters statement_tallies usage ways",
     "txn": (
         "attempt commit conditional_locks coordinator hidden locking lone_change membership newest point_reads "
         "read_views reader records row_locks rows savepoints scan snapshots spans states transaction undo_log writes"

@@ -37,6 +37,14 @@ class StatementMetrics(NamedTuple):
         return float(max(0.0, self.squares / self.calls - mean * mean) ** 0.5)
 
 
+class Counted(NamedTuple):
+    """The metrics of one process, or of all."""
+
+    statements: list[StatementMetrics]
+    evictions: int
+    reset_us: int
+
+
 def summed(metrics: Iterable[StatementMetrics]) -> list[StatementMetrics]:
     """One sum for each statement, of the metrics of several processes."""
     found: dict[Identity, StatementMetrics] = {}

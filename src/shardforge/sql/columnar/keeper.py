@@ -22,7 +22,7 @@ from shardforge.sql.columnar.copy import SHRUNK, ColumnarCopy
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, logged
 from shardforge.sql.columnar.table_copy import definition_of
-from shardforge.sql.execute.usage import Usage
+from shardforge.telemetry.usage import Usage
 
 AHEAD_ROWS = 100_000
 """A table of so many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""

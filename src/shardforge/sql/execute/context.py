@@ -20,9 +20,9 @@ from shardforge.sql.execute.constraints.work_queue import Task, WorkQueue
 from shardforge.sql.execute.spilling.accounts import Account as Account
 from shardforge.sql.execute.spilling.accounts import Allowance
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
-from shardforge.sql.execute.usage import Usage
 from shardforge.sql.functions.context import EvalContext
 from shardforge.storage.spill import SpillSpace
+from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
 from shardforge.txn.reader import Reader

@@ -19,7 +19,6 @@ from shardforge.sql.catalog.replication.positions import Attempts, Receiving
 from shardforge.sql.catalog.replication.slots import SlotState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
-from shardforge.sql.execute.usage import Usage
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.plan_cache.cache import PlanCache
@@ -31,6 +30,7 @@ from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry.counters import Telemetry
+from shardforge.telemetry.usage import Usage
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.membership import Membership
 

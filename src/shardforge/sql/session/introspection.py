@@ -33,7 +33,6 @@ from shardforge.sql.catalog.replication.positions import (
 from shardforge.sql.catalog.replication.slots import Sending, Slot, all_slots
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.execute.usage import Counts
 from shardforge.sql.session.cluster.activity import COUNTERS, DOING, PROGRESSING, RECEIVING, SENDING, Counters
 from shardforge.sql.session.cluster.lock_view import LockView
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
@@ -42,6 +41,7 @@ from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.sql.virtual.few_relations import FewRelations
+from shardforge.telemetry.usage import Counts
 
 
 def _hidden(other: Activity) -> Activity:

@@ -27,8 +27,8 @@ from shardforge.sql.execute.fastpath.row_stores import RowStore, Writes
 from shardforge.sql.execute.generated.source import Generated
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import may_wait
-from shardforge.sql.execute.usage import Counts, Usage
 from shardforge.sql.plan.table_changes import TableChange
+from shardforge.telemetry.usage import Counts, Usage
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:

@@ -4,21 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.session.instance import Instance
-from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, summed
-
-
-class Counted(NamedTuple):
-    """The metrics of one process, or of all."""
-
-    statements: list[StatementMetrics]
-    evictions: int
-    reset_us: int
+from shardforge.telemetry.statement_metrics import Counted, Identity, StatementMetrics, summed
 
 
 class Statements:

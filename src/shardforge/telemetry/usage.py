@@ -5,8 +5,6 @@ As in PostgreSQL, changes of transactions that were rolled back count too.
 
 from __future__ import annotations
 
-INTERRUPTIBLE = False  # all sessions share its state
-
 
 class Counts:
     """The counters of one table or index. A table counts its full scans, an index the scans that it narrows."""
