@@ -11,7 +11,44 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.sql.functions.system.privileges import DEFAULTS, MAINTAIN, MAINTAIN_SINCE
+DEFAULTS: Final = {
+    "c": ("", ""),
+    "r": ("", "arwdDxt"),
+    "s": ("", "rwU"),
+    "d": ("Tc", "CTc"),
+    "f": ("X", "X"),
+    "l": ("U", "U"),
+    "L": ("", "rw"),
+    "n": ("", "UC"),
+    "p": ("", "sA"),
+    "t": ("", "C"),
+    "F": ("", "U"),
+    "S": ("", "U"),
+    "T": ("U", "U"),
+}
+"""The default rights of PUBLIC and of the owner, by kind of object."""
+MAINTAIN: Final = "m"
+MAINTAIN_SINCE: Final = 17
+"""The version of PostgreSQL from which on MAINTAIN is among all rights on a table."""
+
+PRIVILEGES: Final = {
+    "r": "SELECT",
+    "w": "UPDATE",
+    "a": "INSERT",
+    "d": "DELETE",
+    "D": "TRUNCATE",
+    "x": "REFERENCES",
+    "t": "TRIGGER",
+    "X": "EXECUTE",
+    "U": "USAGE",
+    "C": "CREATE",
+    "T": "TEMPORARY",
+    "c": "CONNECT",
+    "s": "SET",
+    "A": "ALTER SYSTEM",
+    MAINTAIN: "MAINTAIN",
+}
+"""The letters in an item."""
 
 _ALL_BEFORE_MAINTAIN: Final = DEFAULTS["r"][1]
 

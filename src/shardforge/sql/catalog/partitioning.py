@@ -16,9 +16,9 @@ import msgspec
 
 from shardforge.encoding.keys import KeyEncoder, key_encoder
 from shardforge.ids import TableId
-from shardforge.sql.functions.hashing import partition_hash
 from shardforge.sql.types.collation.orders import with_digest
 from shardforge.sql.types.collation.values import key_type, keys_in
+from shardforge.sql.types.hashes import partition_hash
 
 LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"

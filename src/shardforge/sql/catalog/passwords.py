@@ -19,8 +19,8 @@ from scramp.utils import saslprep
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.registry import TIMESTAMPTZ, input_function, output_function
 from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, WaitPolicy
 

@@ -12,8 +12,7 @@ from typing import Any
 
 from shardforge.ports import Clock
 from shardforge.sql.types.base import TypeSettings
-
-UNIX_EPOCH_TO_2000_US = 946_684_800_000_000
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 
 
 class EvalContext:

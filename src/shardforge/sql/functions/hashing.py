@@ -1,6 +1,6 @@
-"""hashint4, hashtext and similar functions, for buckets and keys of advisory locks, and the hash of partitions.
+"""hashint4, hashtext and similar functions, for buckets and keys of advisory locks.
 
-Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Answers are those of little-endian machines.
+Source: PostgreSQL 15, src/backend/access/hash/hashfunc.c. Answers are those of little-endian machines.
 """
 
 from __future__ import annotations
@@ -13,64 +13,18 @@ from functools import cache
 from typing import Any, Final
 
 from shardforge.encoding.storedtypes import element_of, kind_of, range_of, subtype_of
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import each
 from shardforge.sql import pgdata
 from shardforge.sql.functions.json.binary import type_name
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import USECS_PER_DAY
+from shardforge.sql.types.hashes import MASK_64, hash_bytes, plain_bytes
 from shardforge.sql.types.network import network_of
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record
-
-HASHED_AT_ONCE = 12 * 200
-"""The bytes hashed between two yields: a whole number of rounds."""
-_MASK = 0xFFFFFFFF
-_ALL: Final = (1 << 64) - 1
-_START = 0x9E3779B9 + 3923095
-
-
-def _turned(value: int, bits: int) -> int:
-    return (value << bits | value >> (32 - bits)) & _MASK
-
-
-def _mixed(a: int, b: int, c: int) -> tuple[int, int, int]:
-    for first, second, third in ((4, 6, 8), (16, 19, 4)):
-        a = (a - c & _MASK) ^ _turned(c, first)
-        c = c + b & _MASK
-        b = (b - a & _MASK) ^ _turned(a, second)
-        a = a + c & _MASK
-        c = (c - b & _MASK) ^ _turned(b, third)
-        b = b + a & _MASK
-    return a, b, c
-
-
-def hash_bytes(data: bytes, seed: int = 0) -> int:
-    """64 bits; the lower 32 are what the functions without a seed return."""
-    a = b = c = _START + len(data) & _MASK
-    if seed:
-        a, b, c = _mixed(a + (seed >> 32) & _MASK, b + seed & _MASK, c)
-    whole = len(data) - len(data) % 12
-    for at in range(0, whole, 12):
-        a = a + int.from_bytes(data[at : at + 4], "little") & _MASK
-        b = b + int.from_bytes(data[at + 4 : at + 8], "little") & _MASK
-        c = c + int.from_bytes(data[at + 8 : at + 12], "little") & _MASK
-        a, b, c = _mixed(a, b, c)
-        if at and not at % HASHED_AT_ONCE:
-            yield_point()
-    a = a + int.from_bytes(data[whole : whole + 4], "little") & _MASK
-    b = b + int.from_bytes(data[whole + 4 : whole + 8], "little") & _MASK
-    c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # its lowest byte is the length's
-    c = (c ^ b) - _turned(b, 14) & _MASK
-    a = (a ^ c) - _turned(c, 11) & _MASK
-    b = (b ^ a) - _turned(a, 25) & _MASK
-    c = (c ^ b) - _turned(b, 16) & _MASK
-    a = (a ^ c) - _turned(c, 4) & _MASK
-    b = (b ^ a) - _turned(a, 14) & _MASK
-    c = (c ^ b) - _turned(b, 24) & _MASK
-    return b << 32 | c
 
 
 def _signed(value: int, bits: int) -> int:
@@ -80,23 +34,7 @@ def _signed(value: int, bits: int) -> int:
 
 # ---- values --------------------------------------------------------------------------------------
 
-_WORDS: Final = frozenset(("int2", "int4", "date", "oid", "bool"))
-_LONG_WORDS: Final = frozenset(("int8", "timestamp", "time"))
 _JSON_OBJECT, _JSON_ARRAY = 0x2000000020000000, 0x4000000040000000
-
-
-def _plain_bytes(value: Any, kind: str) -> bytes | None:
-    """The bytes to hash for a value that is stored as `kind`; None for a kind with rules of its own."""
-    if kind in _WORDS:
-        return (int(value) & _MASK).to_bytes(4, "little")
-    if kind in _LONG_WORDS:
-        low, high = value & _MASK, value >> 32 & _MASK
-        return int(low ^ (high if value >= 0 else ~high & _MASK)).to_bytes(4, "little")
-    if kind in ("text", "name"):
-        return sliced.encoded(value)
-    if kind == "bpchar":
-        return sliced.encoded(sliced.right_stripped(value, " "))
-    return bytes(value) if kind in ("uuid", "bytea") else None
 
 
 def _of_word(value: int, seed: int) -> int:
@@ -151,7 +89,7 @@ def _of_json(tree: JsonTree, seed: int, found: int) -> int:
         return found
     else:
         own = seed + 1 if tree is None else _of_numeric(Decimal(tree), seed)
-    return _rotated(found) ^ own & _ALL
+    return _rotated(found) ^ own & MASK_64
 
 
 def _of_jsonb(value: Jsonb, seed: int) -> int:
@@ -168,7 +106,7 @@ def _of_range(value: Range, subtype: int, seed: int) -> int:
 
 def _in_a_row(hashes: Iterable[int], found: int) -> int:
     for own in hashes:
-        found = found * 31 + own & _ALL
+        found = found * 31 + own & MASK_64
     return found
 
 
@@ -192,7 +130,7 @@ def hash_value(value: Any, oid: int, seed: int) -> int:
     if value is None:
         return 0
     if oid in _BY_TYPE:
-        return _BY_TYPE[oid](value, seed) & _ALL
+        return _BY_TYPE[oid](value, seed) & MASK_64
     if isinstance(value, Record):
         return _in_a_row((hash_value(*field, seed) for field in zip(value, value.types, strict=True)), 0)
     if isinstance(value, Array):
@@ -201,7 +139,7 @@ def hash_value(value: Any, oid: int, seed: int) -> int:
         return _of_range(value, subtype_of(oid), seed)
     if range_of(oid):
         return _in_a_row((_of_range(item, subtype_of(range_of(oid)), seed) for item in each(value)), 1)
-    data = _plain_bytes(value, kind_of(oid)) if oid in _hashed_types() else None
+    data = plain_bytes(value, kind_of(oid)) if oid in _hashed_types() else None
     if data is None:
         raise QueryError(f"could not identify a hash function for type {format_type(oid)}", "42883")
     return hash_bytes(data, seed)
@@ -223,29 +161,3 @@ for _type in ("array", "multirange", "numeric", "range", "record"):
     implements(f"hash_{_type}", f"hash_{_type}_extended", typed=True)(_hash_function)
 for _type in ("interval", "jsonb", "pg_lsn", "time", "timestamp", "timetz", "uuid"):
     implements(f"{_type}_hash", f"{_type}_hash_extended", typed=True)(_hash_function)
-
-
-# ---- partitions ----------------------------------------------------------------------------------
-
-_PARTITION_SEED: Final = 0x7A5B22367996DCFD
-
-
-def _partition_bytes(value: Any, kind: str) -> bytes:
-    """FROZEN: rows are placed by it. Raises: 0A000."""
-    data = _plain_bytes(value, kind)
-    if data is None:
-        raise unsupported(f"hash partitioning by a column of type {kind or 'this type'}")
-    return data
-
-
-def partition_hash(values: Sequence[Any], types: Sequence[int]) -> int:
-    """PostgreSQL's hash of a partition key, so that dumped rows fit into the partitions that they come from.
-
-    Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (compute_partition_hash_value).
-    """
-    found = 0
-    for value, oid in zip(values, types, strict=True):
-        if value is not None:
-            part = hash_bytes(_partition_bytes(value, kind_of(oid)), _PARTITION_SEED)
-            found ^= part + 0x49A0F4DD15E5A8E3 + (found << 54) + (found >> 7) & _ALL
-    return found

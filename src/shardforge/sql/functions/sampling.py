@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.hashing import hash_bytes
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
+from shardforge.sql.types.hashes import hash_bytes
 from shardforge.sql.types.tid import Tid
 
 _DRAWS = 1 << 32

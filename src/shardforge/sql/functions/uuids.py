@@ -11,9 +11,10 @@ import uuid
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import timestamptz_pl_interval
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.values import Interval
 
 _FRACTIONS: Final = 1 << 12

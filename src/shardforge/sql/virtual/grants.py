@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
-from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.grants import PRIVILEGES, Grant
 from shardforge.sql.catalog.privileges import COLUMN_RIGHTS, OWNER_RIGHTS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.functions.system.privileges import PRIVILEGES
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.listings import owner_name, schema_name

@@ -9,8 +9,8 @@ from shardforge.sql.catalog.replication.descriptors import ACTIONS, Subscription
 from shardforge.sql.catalog.replication.publishing import publications, sent_columns, tables_of
 from shardforge.sql.catalog.replication.row_positions import restart_position
 from shardforge.sql.catalog.replication.slots import PLUGIN
-from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array, Interval
 from shardforge.sql.virtual.base import Record, reader_of, rows_of

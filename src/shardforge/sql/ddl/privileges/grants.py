@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, UserType, View
-from shardforge.sql.catalog.grants import Grant, as_stored, spelled_out
+from shardforge.sql.catalog.grants import MAINTAIN_SINCE, PRIVILEGES, Grant, as_stored, spelled_out
 from shardforge.sql.catalog.privileges import (
     COLUMN_RIGHTS,
     OWNER_RIGHTS,
@@ -33,7 +33,6 @@ from shardforge.sql.ddl.privileges.acl import Change, changed
 from shardforge.sql.ddl.routines.functions import altered_routine
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.ddl.usertypes.common import own_type_named, type_oid
-from shardforge.sql.functions.system.privileges import MAINTAIN_SINCE, PRIVILEGES
 
 _LETTERS: Final = {word.lower(): letter for letter, word in PRIVILEGES.items()} | {"temp": "T"}
 KINDS: Final = {

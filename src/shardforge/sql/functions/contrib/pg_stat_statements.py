@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, wait_here
-from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.telemetry.statement_metrics import Identity
 
 _PLANNING: Final = (0, *[0.0] * 5)

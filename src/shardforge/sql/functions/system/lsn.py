@@ -7,8 +7,9 @@ from decimal import ROUND_HALF_UP, Decimal
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.positions import snapshot_parts
 from shardforge.sql.types.values import Record
 

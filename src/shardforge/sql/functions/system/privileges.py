@@ -11,48 +11,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.errors import QueryError
+from shardforge.sql.catalog.grants import DEFAULTS, MAINTAIN, MAINTAIN_SINCE, PRIVILEGES
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
 
-DEFAULTS: Final = {
-    "c": ("", ""),
-    "r": ("", "arwdDxt"),
-    "s": ("", "rwU"),
-    "d": ("Tc", "CTc"),
-    "f": ("X", "X"),
-    "l": ("U", "U"),
-    "L": ("", "rw"),
-    "n": ("", "UC"),
-    "p": ("", "sA"),
-    "t": ("", "C"),
-    "F": ("", "U"),
-    "S": ("", "U"),
-    "T": ("U", "U"),
-}
-"""The default rights of PUBLIC and of the owner, by kind of object."""
-MAINTAIN: Final = "m"
-MAINTAIN_SINCE: Final = 17
-"""The version of PostgreSQL from which on MAINTAIN is among all rights on a table."""
-
-PRIVILEGES: Final = {
-    "r": "SELECT",
-    "w": "UPDATE",
-    "a": "INSERT",
-    "d": "DELETE",
-    "D": "TRUNCATE",
-    "x": "REFERENCES",
-    "t": "TRIGGER",
-    "X": "EXECUTE",
-    "U": "USAGE",
-    "C": "CREATE",
-    "T": "TEMPORARY",
-    "c": "CONNECT",
-    "s": "SET",
-    "A": "ALTER SYSTEM",
-    MAINTAIN: "MAINTAIN",
-}
-"""The letters in an item."""
 _ITEM: Final = re.compile(r'("(?:[^"]|"")*"|\w*)=((?:[a-zA-Z]\*?)*)/("(?:[^"]|"")*"|\w+)')
 
 

@@ -10,9 +10,10 @@ from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import wait_here
-from shardforge.sql.functions.context import UNIX_EPOCH_TO_2000_US, EvalContext
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array
 

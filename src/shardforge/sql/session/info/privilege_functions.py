@@ -18,7 +18,7 @@ from shardforge.sql.bind.rights import FOR_SUPERUSERS
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.grants import spelled_out
+from shardforge.sql.catalog.grants import MAINTAIN, spelled_out
 from shardforge.sql.catalog.large_objects import LargeObject
 from shardforge.sql.catalog.privileges import Securable, column_rights, grants_of, may_maintain, options_of, rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -26,7 +26,6 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import administers, may_become, memberships
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
-from shardforge.sql.functions.system.privileges import MAINTAIN
 from shardforge.sql.types import oids
 
 Wanted = set[tuple[str, bool]]

@@ -1,0 +1,103 @@
+"""PostgreSQL's hash of bytes and of plain values, and the hash that chooses a row's partition.
+
+Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Answers are those of little-endian machines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from shardforge.encoding.storedtypes import kind_of
+from shardforge.errors import unsupported
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import yield_point
+
+HASHED_AT_ONCE = 12 * 200
+"""The bytes hashed between two yields: a whole number of rounds."""
+_MASK = 0xFFFFFFFF
+MASK_64: Final = (1 << 64) - 1
+_START = 0x9E3779B9 + 3923095
+_WORDS: Final = frozenset(("int2", "int4", "date", "oid", "bool"))
+_LONG_WORDS: Final = frozenset(("int8", "timestamp", "time"))
+
+
+def _turned(value: int, bits: int) -> int:
+    return (value << bits | value >> (32 - bits)) & _MASK
+
+
+def _mixed(a: int, b: int, c: int) -> tuple[int, int, int]:
+    for first, second, third in ((4, 6, 8), (16, 19, 4)):
+        a = (a - c & _MASK) ^ _turned(c, first)
+        c = c + b & _MASK
+        b = (b - a & _MASK) ^ _turned(a, second)
+        a = a + c & _MASK
+        c = (c - b & _MASK) ^ _turned(b, third)
+        b = b + a & _MASK
+    return a, b, c
+
+
+def hash_bytes(data: bytes, seed: int = 0) -> int:
+    """64 bits; the lower 32 are what the functions without a seed return."""
+    a = b = c = _START + len(data) & _MASK
+    if seed:
+        a, b, c = _mixed(a + (seed >> 32) & _MASK, b + seed & _MASK, c)
+    whole = len(data) - len(data) % 12
+    for at in range(0, whole, 12):
+        a = a + int.from_bytes(data[at : at + 4], "little") & _MASK
+        b = b + int.from_bytes(data[at + 4 : at + 8], "little") & _MASK
+        c = c + int.from_bytes(data[at + 8 : at + 12], "little") & _MASK
+        a, b, c = _mixed(a, b, c)
+        if at and not at % HASHED_AT_ONCE:
+            yield_point()
+    a = a + int.from_bytes(data[whole : whole + 4], "little") & _MASK
+    b = b + int.from_bytes(data[whole + 4 : whole + 8], "little") & _MASK
+    c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # its lowest byte is the length's
+    c = (c ^ b) - _turned(b, 14) & _MASK
+    a = (a ^ c) - _turned(c, 11) & _MASK
+    b = (b ^ a) - _turned(a, 25) & _MASK
+    c = (c ^ b) - _turned(b, 16) & _MASK
+    a = (a ^ c) - _turned(c, 4) & _MASK
+    b = (b ^ a) - _turned(a, 14) & _MASK
+    c = (c ^ b) - _turned(b, 24) & _MASK
+    return b << 32 | c
+
+
+def plain_bytes(value: Any, kind: str) -> bytes | None:
+    """The bytes to hash for a value that is stored as `kind`; None for a kind with rules of its own."""
+    if kind in _WORDS:
+        return (int(value) & _MASK).to_bytes(4, "little")
+    if kind in _LONG_WORDS:
+        low, high = value & _MASK, value >> 32 & _MASK
+        return int(low ^ (high if value >= 0 else ~high & _MASK)).to_bytes(4, "little")
+    if kind in ("text", "name"):
+        return sliced.encoded(value)
+    if kind == "bpchar":
+        return sliced.encoded(sliced.right_stripped(value, " "))
+    return bytes(value) if kind in ("uuid", "bytea") else None
+
+
+# ---- partitions ----------------------------------------------------------------------------------
+
+_PARTITION_SEED: Final = 0x7A5B22367996DCFD
+
+
+def _partition_bytes(value: Any, kind: str) -> bytes:
+    """FROZEN: rows are placed by it. Raises: 0A000."""
+    data = plain_bytes(value, kind)
+    if data is None:
+        raise unsupported(f"hash partitioning by a column of type {kind or 'this type'}")
+    return data
+
+
+def partition_hash(values: Sequence[Any], types: Sequence[int]) -> int:
+    """PostgreSQL's hash of a partition key, so that dumped rows fit into the partitions that they come from.
+
+    Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (compute_partition_hash_value).
+    """
+    found = 0
+    for value, oid in zip(values, types, strict=True):
+        if value is not None:
+            part = hash_bytes(_partition_bytes(value, kind_of(oid)), _PARTITION_SEED)
+            found ^= part + 0x49A0F4DD15E5A8E3 + (found << 54) + (found >> 7) & MASK_64
+    return found
