@@ -33,7 +33,7 @@ PUBLIC = 2200
 
 @dataclass
 class Settings:
-    """What input functions read."""
+    """What input functions and the binder read."""
 
     timezone: str = "UTC"
     datestyle: str = "ISO, MDY"
@@ -41,6 +41,7 @@ class Settings:
     extra_float_digits: int = 1
     bytea_output: str = "hex"
     client_encoding: str = "UTF8"
+    replica: bool = False
 
 
 class Builder:

@@ -17,6 +17,7 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 
@@ -46,7 +47,7 @@ def context(settings: Settings, transaction_us: int = 760_000_000_000_000) -> Ev
     """An evaluation context at a fixed moment (2024-01-31 07:06:40 UTC)."""
     return EvalContext(
         settings=settings,
-        session=None,
+        session=SESSIONLESS,
         clock=_Clock(),
         random=random.Random(1),
         transaction_us=transaction_us,

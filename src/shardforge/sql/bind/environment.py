@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.bind.rights import Needs
+from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.functions.host import SESSIONLESS
+from shardforge.sql.parse.long_values import Cells
+from shardforge.sql.types.base import TypeSettings
 
 if TYPE_CHECKING:
+    from shardforge.sql.bind.expressions.long_values import CellReader
     from shardforge.sql.bind.tree import Expression
 
 
@@ -69,6 +74,21 @@ class NameUses:
     """The alias that a JoinExpr's USING needs, so that a merged column has a qualified name."""
 
 
+class BindSettings(TypeSettings, Protocol):
+    """The settings that the meaning of a statement depends on, beside the formats of values."""
+
+    replica: bool
+    """Whether the rules are those of a replica."""
+
+    def get(self, name: str) -> str | None:
+        """The value of a parameter; None for an unknown name."""
+        ...
+
+    def acting_role(self, catalog: CatalogSnapshot) -> Role:
+        """The current user as this catalog knows it."""
+        ...
+
+
 class Variables(Protocol):
     """The parameters and variables of a routine whose body is bound. A plan keeps them, so they keep no catalog."""
 
@@ -100,7 +120,10 @@ class BindEnvironment:
 
     catalog: CatalogSnapshot
     search_path: Sequence[str] = ("public",)
-    settings: Any = None
+    settings: BindSettings = SESSIONLESS
+    """The session's settings, which also say whose policies apply. Stored text is bound without a session."""
+    ignores_policies: bool = False
+    """Whether tables are bound without their row security. Only a definition that will not run may be bound so."""
     parameter_types: list[int | None] = field(default_factory=list)
     parameter_domains: dict[int, int] = field(default_factory=dict)
     """The domains (or arrays over them) that clients are told instead of the types below, by the parameter from 0."""
@@ -108,7 +131,7 @@ class BindEnvironment:
     kept_literals: set[int] | None = None
     """Set while the parameters are literals taken out of the text: the binder adds those (from 0) that must go back in,
     because their meaning is not that of their type's input function alone."""
-    cell_readers: list[Any] | None = None
+    cell_readers: list[tuple[CellReader, Cells] | None] | None = None
     """Set while the cells of each long VALUES become a parameter. The binder adds each one's reader and value, and
     None for a list that it binds row by row."""
     keep_conversions: bool = False
@@ -124,3 +147,10 @@ class BindEnvironment:
     needs: Needs = field(default_factory=Needs)
     secured: list[int] = field(default_factory=list)
     """The tables whose policies are being bound."""
+
+    def for_definition(self, names: NameUses) -> BindEnvironment:
+        """A copy that binds a view, a rule, a policy or a body only to learn what its names mean.
+
+        The result must not run: it has no policies. Those apply when a statement uses the definition.
+        """
+        return replace(self, names=names, ignores_policies=True)

@@ -2,6 +2,7 @@
 
 What is read passes the USING of the policies for the command, before any condition of the statement's own. New rows
 are tested before they are stored. A view reads as its owner, and so by the policies for that role.
+It fails closed: only an environment that says `ignores_policies` gets the rows of such a table without asking for whom.
 Source: PostgreSQL 15, src/backend/rewrite/rowsecurity.c (get_row_security_policies).
 """
 
@@ -19,6 +20,7 @@ from shardforge.sql.bind.tree import BoolOp, Const, Expression, RowTest
 from shardforge.sql.catalog.descriptors import Policy, Table, View
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.types import oids
 
@@ -26,14 +28,16 @@ from shardforge.sql.types import oids
 def limits(scope: Scope, table: Table) -> Access | None:
     """The rights of the role that a table is read or written as, where its policies hold for that one.
 
-    Raises: 42501 when `row_security` is off and they do.
+    Raises: 42501 when `row_security` is off and they do, or when the environment has no user and does not ignore them.
     """
     env = scope.shared.env
-    if not table.row_security or env.names is not None or not hasattr(env.settings, "acting_role"):
+    if not table.row_security or env.ignores_policies:
         return None
+    if env.settings is SESSIONLESS:
+        raise QueryError(f'table "{table.name}" has row-level security, and no user is known to apply it for', "42501")
     role = env.catalog.role_by_id(env.needs.role) if env.needs.role else env.settings.acting_role(env.catalog)
     found = limited_by(env.catalog, table, role)
-    if found is not None and env.settings.show("row_security") == "off":
+    if found is not None and env.settings.get("row_security") == "off":
         raise QueryError(f'query would be affected by row-level security policy for table "{table.name}"', "42501")
     return found
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.descriptors import Column, Index, Role, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.progress import Progress
 from shardforge.sql.pgdata import SettingRow
@@ -64,8 +64,12 @@ class Setting(NamedTuple):
 
 
 class VirtualSettings(TypeSettings, Protocol):
-    """The session's settings."""
+    """The session's settings. The definitions of views are bound with them, so they are `BindSettings` too."""
 
+    replica: bool
+
+    def get(self, name: str) -> str | None: ...
+    def acting_role(self, catalog: CatalogSnapshot) -> Role: ...
     @property
     def user(self) -> str:
         """The role whose rights count."""

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
@@ -47,7 +48,6 @@ from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.ddl.privileges import ownership
-from shardforge.sql.types.base import TypeSettings
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class DdlContext(Protocol):
     @property
     def search_path(self) -> tuple[str, ...]: ...
     @property
-    def settings(self) -> TypeSettings: ...
+    def settings(self) -> BindSettings: ...
     @property
     def createrole_self_grant(self) -> str: ...
     @property

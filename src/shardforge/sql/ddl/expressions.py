@@ -7,7 +7,6 @@ Source: PostgreSQL 15, src/backend/catalog/heap.c (cookDefault, cookConstraint),
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace as replace_fields
 from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
@@ -234,7 +233,7 @@ def assigned(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Express
 
 def policy(ddl: Ddl, table: Table, node: Node) -> None:
     """Raises what is wrong with the condition of a policy."""
-    shared = Shared(replace_fields(environment(ddl), names=NameUses()))  # other policies play no part yet
+    shared = Shared(environment(ddl).for_definition(NameUses()))  # other policies play no part yet
     scope = Scope(shared)
     scope.namespace.append(open_row(scope, table, table.name, {c.id: tree.ColumnId(c.id) for c in table.columns}))
     coerce_boolean(scope, bind_in(scope, node, "policy"), "POLICY", location_of(node))

@@ -21,7 +21,7 @@ def with_aliases(query: Node, environment: BindEnvironment) -> tuple[Node, set[s
     if not qualified:
         return query, set()
     uses, meanings = NameUses(), Meanings()
-    bind_statement(query, replace(environment, names=uses, meanings=meanings))
+    bind_statement(query, replace(environment, meanings=meanings).for_definition(uses))
     taken = {node["relname"] for node in _nodes(query, "RangeVar")}
     taken.update(node["aliasname"] for key in ("alias", "join_using_alias") for node in _nodes(query, key))
     aliases: dict[int, str] = {}

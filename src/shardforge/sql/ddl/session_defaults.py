@@ -78,7 +78,7 @@ def _check_views(ddl: Ddl, database: Database) -> None:
     if database.id != ddl.database_id and (other := ddl.store.snapshot_of(database.id)) is not None:
         catalog = other.with_changes([ddl.change(database)])
     for relation, view in each(list(catalog.queries())):
-        environment = BindEnvironment(catalog, view.search_path, ddl.ctx.settings, names=NameUses())
+        environment = BindEnvironment(catalog, view.search_path, ddl.ctx.settings).for_definition(NameUses())
         try:
             outputs = bind_view(Scope(Shared(environment)), view).outputs
         except QueryError as error:

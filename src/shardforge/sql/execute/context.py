@@ -17,10 +17,13 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral
 from shardforge.sql.execute.constraints.work_queue import Task, WorkQueue
+from shardforge.sql.execute.host import ExecHost
 from shardforge.sql.execute.spilling.accounts import Account as Account
 from shardforge.sql.execute.spilling.accounts import Allowance
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import SESSIONLESS
+from shardforge.sql.plan.nodes import Node
 from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
@@ -107,14 +110,14 @@ class ExecContext:
         *,
         coordinator: Coordinator,
         eval: EvalContext,
-        session: Any = None,
+        session: ExecHost | None = None,
         row_numbers: RowNumbers | None = None,
         work_memory: int = DEFAULT_WORK_MEMORY,
         large: LargeQueries | None = None,
     ) -> None:
         self.coordinator = coordinator
         self.eval = eval
-        self.session = session
+        self.session: ExecHost = SESSIONLESS if session is None else session
         self.row_numbers = row_numbers
         self.work_memory = work_memory
         self.large = large
@@ -124,10 +127,10 @@ class ExecContext:
         self.transaction: Transaction | None = None
         self.newest: Newest | None = None
         """The view of its statements that run at once, made for the first of them."""
-        self.params: Sequence[Any] = ()
-        self.outer: dict[ColumnId, Any] = {}
+        self.params: Sequence[object] = ()
+        self.outer: dict[ColumnId, object] = {}
         self.deferral = Deferral()
-        self.running: dict[Running, Any] = {}
+        self.running: dict[Running, Node] = {}
         """The plans of the statements that have begun and not ended."""
 
     def account(self) -> Account:
@@ -140,8 +143,7 @@ class ExecContext:
 
     def virtual_context(self) -> VirtualContext:
         """The context from which catalog tables make their rows."""
-        context: VirtualContext = self.session.virtual_context()
-        return context
+        return self.session.virtual_context()
 
     async def before_commit(self, transaction: Transaction) -> None:
         """Check what was deferred. Raises: 23503 and its kin; the transaction is then rolled back."""
@@ -153,7 +155,7 @@ class ExecContext:
         """Do the work that is no longer deferred, or all of it. Triggers among it may bring about more."""
         while (due := self.deferral.take(self, everything=everything)) is not None:
             run = Run(self, ())
-            run.redefined = None if self.session is None else self.session.overlay
+            run.redefined = self.session.overlay
             await run.work_off(due[0], due[1])
 
     def transaction_ended(self) -> None:
@@ -169,7 +171,7 @@ class Running:
 
     __slots__ = ("_context", "_plan")
 
-    def __init__(self, context: ExecContext, plan: Any) -> None:
+    def __init__(self, context: ExecContext, plan: Node) -> None:
         self._context = context
         self._plan = plan
 

@@ -179,8 +179,8 @@ class Executable:
         """
         precautions, work = self._precautions, partial(self._attempt, wanted)
         choices = Choices() if precautions.skips else None
-        advisory = None if context.session is None else context.session.advisory
-        first = last = 0 if advisory is None else len(advisory.journal)
+        advisory = context.session.advisory
+        first = last = len(advisory.journal)
         try:
             while True:
                 run = self._new_run(context, params, planning)
@@ -202,7 +202,7 @@ class Executable:
                         fired = run.memo.get(BEGUN)
                     if choices is not None:
                         choices.restart()
-                    if advisory is not None and not fired:  # a trigger that does not fire again keeps its locks
+                    if not fired:  # a trigger that does not fire again keeps its locks
                         last = len(advisory.journal)
                 else:
                     if choices is not None:
@@ -218,7 +218,7 @@ class Executable:
                     newer.check(params)
                     return None, await newer._run_to_end(context, params, wanted, planning, fired)
         finally:
-            if advisory is not None and last > first:  # any sooner, a waiter could get the lock between two runs
+            if last > first:  # any sooner, a waiter could get the lock between two runs
                 advisory.take_back(first, last)
 
     def _new_run(self, context: ExecContext, params: Sequence[Any], planning: Planning | None, wanted: int = 0) -> Run:

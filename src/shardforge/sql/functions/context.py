@@ -1,17 +1,15 @@
 """The context of functions beyond their arguments: the moment, the settings, randomness, session and catalog.
 
-One context serves one session; the session sets its times and catalog before each statement. `catalog` answers
-for names and descriptions of objects, `session` for what is asked about the connection; both are reached by the
-method names that the functions of `catalog_info` and `session_info` use.
+One context serves one session; the session sets its times and catalog before each statement. `host` declares what
+functions may ask of the settings, the session and the catalog.
 """
 
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
 from shardforge.ports import Clock
-from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.functions.host import SESSIONLESS, CatalogAnswers, FunctionHost, FunctionSettings
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 
 
@@ -32,11 +30,11 @@ class EvalContext:
     def __init__(
         self,
         *,
-        settings: TypeSettings,
-        session: Any,
+        settings: FunctionSettings,
+        session: FunctionHost,
         clock: Clock,
         random: Random,
-        catalog: Any = None,
+        catalog: CatalogAnswers = SESSIONLESS,
         transaction_us: int = 0,
         statement_us: int = 0,
     ) -> None:

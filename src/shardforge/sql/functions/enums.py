@@ -21,7 +21,7 @@ def _end(place: slice) -> Callable[..., Callable[..., float]]:
             if not values:
                 shown = context.catalog.format_type(arg_types[0], None)
                 raise QueryError(f"enum {shown} contains no values", "55000")
-            return float(values[0])
+            return values[0]
 
         return end
 
@@ -35,7 +35,11 @@ implements("enum_last", context=True, typed=True)(_end(slice(-1, None)))
 @implements("enum_range_all", context=True, typed=True)
 def enum_range_all(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array]:
     """Every value, in order."""
-    return lambda context, _value: Array(context.catalog.enum_values(arg_types[0], list))
+
+    def whole(context: EvalContext, _value: Any) -> Array:
+        return Array(context.catalog.enum_values(arg_types[0], list))
+
+    return whole
 
 
 @implements("enum_range_bounds", context=True, typed=True)

@@ -154,8 +154,7 @@ def format_type_of(context: EvalContext, oid: int | None, typmod: int | None) ->
     """A type's SQL name; the catalog knows those of enums and row types."""
     if oid is None:
         return None
-    known = format_type if context.catalog is None else context.catalog.format_type
-    return str(known(oid, typmod))
+    return context.catalog.format_type(oid, typmod)
 
 
 @implements("oidvectortypes")

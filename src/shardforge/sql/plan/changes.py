@@ -37,7 +37,6 @@ from shardforge.sql.plan.table_changes import (
     TableChange,
 )
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import STORED_TEXT
 
 
 class ChangePlanner:
@@ -109,7 +108,7 @@ class ChangePlanner:
         if found is not None:
             return found
         table = self._acting(table)
-        environment = BindEnvironment(catalog=self._catalog, search_path=("public",), settings=STORED_TEXT)
+        environment = BindEnvironment(catalog=self._catalog, search_path=("public",))
 
         def bound(text: str) -> Expression:
             return bind_table_expression(text, table, environment)
@@ -186,7 +185,7 @@ class ChangePlanner:
     def _key(self, table: Table) -> tuple[Expression, ...]:
         """The partition key, over attnums."""
         assert table.partitioning is not None, "asked of partitioned tables"
-        environment = BindEnvironment(catalog=self._catalog, search_path=("public",), settings=STORED_TEXT)
+        environment = BindEnvironment(catalog=self._catalog, search_path=("public",))
         return tuple(
             tree.ColumnRef(ColumnId(part.column_id), part.type_oid)
             if part.expression is None
@@ -217,7 +216,7 @@ class ChangePlanner:
         checked = [c for c in table.columns if (c.domain or c.type_oid in RECORD_OIDS) and not c.dropped]
         if not checked:
             return ()
-        shared = Shared(BindEnvironment(catalog=self._catalog, search_path=("public",), settings=STORED_TEXT))
+        shared = Shared(BindEnvironment(catalog=self._catalog, search_path=("public",)))
         return tuple(
             (c.id, ordered(storable(shared, tree.ColumnRef(row[c.id], c.type_oid, c.typmod), c.domain), shared))
             for c in checked

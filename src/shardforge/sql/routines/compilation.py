@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
+from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
@@ -167,7 +168,7 @@ def compiled(
     return body
 
 
-def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: Any) -> None:
+def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: BindSettings) -> None:
     """Parse a body in PL/pgSQL into `body`."""
     body.variables.append(Variable("found", oids.BOOL))
     body.changes_current = _CURRENT_OF.search(source) is not None
@@ -175,7 +176,7 @@ def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: A
     parser: Parser | None = None
     try:
         parser = Parser(source, names, body.variables, type_of)
-        parser.preferred = PREFERRED.get(settings.get("plpgsql.variable_conflict"), "")
+        parser.preferred = PREFERRED.get(settings.get("plpgsql.variable_conflict") or "", "")
         body.block = parser.parse()
     except DatabaseError as error:
         line = 1 if parser is None else parser.line

@@ -16,7 +16,6 @@ from shardforge.sql.bind.tree import Expression, IoCast, Param
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import is_row_type, output_function
 from shardforge.sql.types.values import Record
@@ -45,7 +44,7 @@ def cast(scope: Scope, expression: Expression, target: int, typmod: int) -> Expr
 def _function(source: int, target: int, typmod: int) -> Function:
     source = oids.TEXT if source == oids.UNKNOWN else source
     catalog: Any = None
-    scope = Scope(Shared(BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT)))
+    scope = Scope(Shared(BindEnvironment(catalog=catalog, search_path=())))
     return compile_expression(cast(scope, Param(0, source), target, typmod), {})
 
 

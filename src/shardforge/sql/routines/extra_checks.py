@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.environment import BindSettings
 
 CHECKS: Final = ("shadowed_variables", "too_many_rows", "strict_multi_assignment")
 Notice: TypeAlias = Callable[[str, str, str], None]
@@ -27,13 +28,13 @@ def checks_in(value: str) -> tuple[str, ...]:
     return names
 
 
-def is_on(settings: Any, check: str) -> bool:
+def is_on(settings: BindSettings, check: str) -> bool:
     """Whether a check raises an error or warns."""
     errors, warnings = settings.get("plpgsql.extra_errors"), settings.get("plpgsql.extra_warnings")
     return check in checks_in(errors) or check in checks_in(warnings)
 
 
-def extra_check(settings: Any, notice: Notice, check: str, finding: QueryError) -> None:
+def extra_check(settings: BindSettings, notice: Notice, check: str, finding: QueryError) -> None:
     """Raise what a check has found, warn of it, or let it pass, as the settings say."""
     if check in checks_in(settings.get("plpgsql.extra_errors")):
         raise finding

@@ -19,6 +19,7 @@ from shardforge.sql.catalog.replication.positions import Attempts, Receiving
 from shardforge.sql.catalog.replication.slots import SlotState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
+from shardforge.sql.functions.host import Decoding, Slots
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.plan_cache.cache import PlanCache
@@ -49,9 +50,9 @@ class Features(NamedTuple):
 
     statements: Mapping[str, Callable[..., Awaitable[Outcome]]]
     """The function that runs each of their statements, by the name of its parse node."""
-    slots: Callable[..., Any]
+    slots: Callable[..., Slots]
     """Makes the object through which SQL functions use replication slots."""
-    replication_functions: Callable[..., Any]
+    replication_functions: Callable[..., Decoding]
     """Makes the object through which SQL functions read changes and emit messages."""
 
 

@@ -70,7 +70,7 @@ class Session(TransactionControl):
     ) -> None:
         settings = settings or Settings({"session_authorization": user})
         super().__init__(instance, user, database, secret, origin, settings)
-        self.runner = self
+        self.runner = self.function_host = self.exec_host = self
         self.routines = Routines(self, instance.bodies, cursor_over)
         self.slots = instance.features.slots(self)
         self.replication_functions = instance.features.replication_functions(self)

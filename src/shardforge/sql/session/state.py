@@ -16,8 +16,10 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.context import Account
+from shardforge.sql.execute.host import ExecHost
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.statements import Statements
@@ -44,6 +46,9 @@ class SessionState(Process):
     runner: Runner
     routines: Routines
     """Both run statements, so `Session` sets them."""
+    function_host: FunctionHost
+    exec_host: ExecHost
+    """The whole `Session`, as functions and as the executor see it."""
 
     def __init__(
         self,
@@ -201,12 +206,12 @@ class SessionState(Process):
         if context is None:
             evaluation = EvalContext(
                 settings=self.settings,
-                session=self.runner,
+                session=self.function_host,
                 clock=self.instance.clock,
                 random=self.instance.random,
             )
             context = self._context = ExecContext(
-                session=self.runner,
+                session=self.exec_host,
                 coordinator=self.coordinator,
                 eval=evaluation,
                 row_numbers=self.instance.catalog.row_numbers,
@@ -218,6 +223,13 @@ class SessionState(Process):
         known.statement_us = self.statement_us - UNIX_EPOCH_TO_2000_US
         known.catalog = self.catalog_functions(names)
         return context
+
+    def key_at_cursor(self, cursor: str, table: int, place: int, name: str) -> object:
+        """A part of the key of the row that a cursor stands on, for WHERE CURRENT OF. Raises: 34000, 24000."""
+        found = self.cursors.get(cursor)
+        if found is None:
+            raise QueryError(f'cursor "{cursor}" does not exist', "34000")
+        return found.places.key_of(cursor, table, place, name)
 
     def account(self) -> Account:
         """A new account for rows that outlast their execution. It has to be closed."""

@@ -10,7 +10,6 @@ from typing import Any
 
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.types.base import STORED_TEXT
 
 
 def bind_stored(table: Table, text: str) -> tree.Expression:
@@ -25,7 +24,7 @@ def bind_to_evaluate(table: Table, text: str) -> tree.Expression:
 
 def _without_catalog(*, keep_conversions: bool) -> BindEnvironment:
     catalog: Any = None
-    return BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT, keep_conversions=keep_conversions)
+    return BindEnvironment(catalog=catalog, search_path=(), keep_conversions=keep_conversions)
 
 
 def is_volatile(expression: tree.Expression) -> bool:

@@ -9,12 +9,12 @@ from typing import Final
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 from shardforge.sql import pgdata
+from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, Relation
 from shardforge.sql.catalog.typenames import extension_name, user_type_name, visible_types
 from shardforge.sql.stored.ruleutils import visible_names
-from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import UNNAMED, codec, find_type, format_type, type_by_oid
 
 _STRING: Final = re.compile(r"""(?<![\w"$])E'((?:[^'\\]|\\.|'')*)'|'(?:[^']|'')*'|"(?:[^"]|"")*\"""", re.DOTALL)
@@ -33,7 +33,7 @@ class Reader:
 
     catalog: CatalogSnapshot
     search_path: Sequence[str]
-    settings: TypeSettings
+    settings: BindSettings
     """The settings that decide how constants are written, and that know the labels of enums."""
 
     def relation_name(self, relation: Relation, *, qualified: bool = False) -> str:

@@ -21,7 +21,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.context import ExecContext
 from shardforge.sql.execute.vector_search import Proposal
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.vectors import files
 from shardforge.sql.vectors.definition import Definition, definition_of, vector_indexes
 from shardforge.sql.vectors.index import ReplicaContext, VectorIndex
@@ -43,7 +43,7 @@ class VectorIndexes:
         lacks_space: Callable[[], bool],
     ) -> None:
         """`directory` is that of the indexes' files; None: there are none."""
-        evaluation = EvalContext(settings=STORED_TEXT, session=None, clock=clock, random=Random(0))
+        evaluation = EvalContext(settings=SESSIONLESS, session=SESSIONLESS, clock=clock, random=Random(0))
         context = ExecContext(coordinator=catalog.coordinator, eval=evaluation)
         self._around = ReplicaContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
         self._limit = config.memory

@@ -463,9 +463,9 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     if known is not None:
         return known
     keys: set[int] = set()
-    # With `names`, the query is bound as a definition: policies and unpopulated views below it raise no error.
-    environment = BindEnvironment(snapshot, view.search_path, ctx.settings, names=NameUses(), grouping_keys=keys)
-    query = bind_view(Scope(Shared(environment)), view)
+    # The query is bound as a definition: policies and unpopulated views below it raise no error.
+    environment = BindEnvironment(snapshot, view.search_path, ctx.settings, grouping_keys=keys)
+    query = bind_view(Scope(Shared(environment.for_definition(NameUses()))), view)
     entries = [
         f"{{TARGETENTRY :resno {number} :resname {output.name} :ressortgroupref 0 :resorigtbl {output.table}"
         f" :resorigcol {output.attnum} :resjunk false}}"

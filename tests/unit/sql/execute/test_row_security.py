@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from shardforge.errors import QueryError
 from shardforge.node import Node
+from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement, tree, walk
+from shardforge.sql.parse import parse
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.beside_writers import play as play_with
@@ -65,3 +68,41 @@ async def test_two_sessions_see_their_own_tenants(node: Node, session: Session) 
 async def test_ways_around_the_policies_are_refused(node: Node, session: Session, *, sql: str) -> None:
     await run(session, "set role reader")
     assert (await failure(session, sql)).sqlstate == "0A000"
+
+
+EVERY_WAY = (
+    "select * from t",
+    "select (select max(n) from t)",
+    "select * from over_t",
+    "insert into t values (0, 'a', 0)",
+    "update t set n = 0",
+    "delete from t",
+    "merge into t using (select 1 as id) s on t.id = s.id when matched then delete",
+)
+
+
+def asks_tenant(text: str, environment: BindEnvironment) -> bool:
+    """Whether the bound statement has the policy's condition."""
+    bound = bind_statement(parse(text)[0].node, environment)
+    return any(isinstance(part, tree.Const) and part.value == "app.tenant" for part in walk.nodes(bound))
+
+
+@given_by(play)
+async def test_an_environment_that_names_no_user_gets_no_rows(node: Node, session: Session) -> None:
+    await run(session, "create view over_t as select * from t")
+    await run(session, "create table open (id int)")
+    for text in EVERY_WAY:
+        with pytest.raises(QueryError, match='table "t" has row-level security') as refused:
+            asks_tenant(text, BindEnvironment(session.catalog))
+        assert refused.value.sqlstate == "42501"
+    assert not asks_tenant("select * from open", BindEnvironment(session.catalog))
+
+
+@given_by(play)
+async def test_policies_apply_unless_the_environment_says_otherwise(node: Node, session: Session) -> None:
+    await run(session, "set role reader")
+    catalog, settings, query = session.catalog, session.settings, "select * from t"
+    assert asks_tenant(query, BindEnvironment(catalog, settings=settings))
+    assert asks_tenant(query, BindEnvironment(catalog, settings=settings, names=NameUses()))
+    assert not asks_tenant(query, BindEnvironment(catalog, settings=settings).for_definition(NameUses()))
+    assert not asks_tenant(query, BindEnvironment(catalog, ignores_policies=True))

@@ -44,7 +44,9 @@ class Clock:
 SETTINGS = Settings()
 CLOCK: Any = Clock()
 SESSION = SimpleNamespace(channels=SimpleNamespace(listening=()), routines=SimpleNamespace(trigger_depth=0))
-CONTEXT = EvalContext(settings=SETTINGS, session=SESSION, clock=CLOCK, random=random.Random(1))
+CATALOG = SimpleNamespace(format_type=types.format_type, proc_row=lambda oid: None)
+"""It has only what is built in."""
+CONTEXT = EvalContext(settings=SETTINGS, session=SESSION, catalog=CATALOG, clock=CLOCK, random=random.Random(1))
 
 
 @cache

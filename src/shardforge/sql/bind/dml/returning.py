@@ -30,9 +30,9 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
     if isinstance(found, Table) and found.query is not None and not node.get("computed"):
         raise scope.shared.error(f'cannot change materialized view "{found.name}"', "42809")
     if isinstance(found, Table | View):
-        replica = getattr(scope.shared.env.settings, "replica", False)
-        stored = scope.shared.env.names is not None
-        ruled = None if stored else rules_due(scope.shared.catalog, found, node, verb[0].lower(), replica=replica)
+        env, event = scope.shared.env, verb[0].lower()
+        stored = env.names is not None
+        ruled = None if stored else rules_due(env.catalog, found, node, event, replica=env.settings.replica)
         if ruled is not None:
             raise _not_rewritten(scope, ruled.rules)
         return target_of(scope, found, node["alias"]["aliasname"] if "alias" in node else name, verb)

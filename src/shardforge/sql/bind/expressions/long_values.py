@@ -48,6 +48,7 @@ from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.parse.long_values import Cells, Form, Kind, LongValues
 from shardforge.sql.parse.statements import value_lists
 from shardforge.sql.types import oids
+from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import input_function, is_row_type
 
 T = TypeVar("T")
@@ -72,7 +73,7 @@ class CellReader:
     inputs: tuple[tuple[int, int] | None, ...]
     """The type and modifier that the texts of each form are read as; None where its values stay as they are."""
 
-    def read(self, cells: Cells, settings: Any) -> Cells | None:
+    def read(self, cells: Cells, settings: TypeSettings) -> Cells | None:
         """The cells with their values; None if a text is no constant of its type."""
         readers = [None if given is None else _reader(*given, settings) for given in each(self.inputs)]
         made = Cells()
@@ -86,7 +87,7 @@ class CellReader:
         return made
 
 
-def _reader(type_oid: int, typmod: int, settings: Any) -> Callable[[str], Any]:
+def _reader(type_oid: int, typmod: int, settings: TypeSettings) -> Callable[[str], Any]:
     read = input_function(type_oid, settings, typmod)
 
     @lru_cache(maxsize=_REPEATS)
@@ -289,7 +290,7 @@ class _Binding:
 
 
 def _input(step: _Step) -> tuple[int, int] | None:
-    """See `CellReader.inputs`."""
+    """The type and modifier that the texts of a step's form are read as; None where its values stay as they are."""
     if step.form.kind is Kind.NUMERIC:
         return oids.NUMERIC, -1
     if step.form.kind is not Kind.STRING or step.inferred is None or step.inferred[0] in (oids.TEXT, oids.VARCHAR):

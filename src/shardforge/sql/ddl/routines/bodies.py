@@ -37,7 +37,7 @@ def statements_of(routine: Routine, environment: BindEnvironment) -> Iterator[Bo
         names, node = NameUses(), parse(fragment.text)[0].node
         meaning = Meaning(fragment.names, body.variables, {}, preferred="column")
         known: list[int | None] = [variable.type for variable in body.variables]
-        own = replace(environment, parameter_types=known, variables=meaning, names=names)
+        own = replace(environment, parameter_types=known, variables=meaning).for_definition(names)
         yield BodyStatement(node, names, bind_statement(node, own), own)
 
 

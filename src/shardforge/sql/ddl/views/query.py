@@ -41,7 +41,7 @@ def resolve_query(ddl: Ddl, query: Node) -> tuple[Node, set[int], tree.Query]:
     """(the query with names resolved, oids of the relations that it names, its bound form)."""
     _check_kind(query)
     uses = NameUses()
-    environment = replace(expressions.environment(ddl), names=uses)
+    environment = expressions.environment(ddl).for_definition(uses)
     bound = bind_statement(query, environment)
     if ddl.ctx.access is not None:  # rights on what is in the schemas are needed when it is read
         ddl.ctx.access.check(tuple(need for need in environment.needs.listed() if need.kind == "n"))
@@ -516,7 +516,7 @@ def _names_now(ddl: Ddl, view: View) -> tuple[Node, NameUses]:
     environment = replace(environment, search_path=view.search_path or environment.search_path, text="")
     query, aliases = with_aliases(parse_query(view.query), environment)
     uses = NameUses(own_aliases=aliases)
-    bind_statement(query, replace(environment, names=uses))
+    bind_statement(query, environment.for_definition(uses))
     return query, uses
 
 

@@ -237,7 +237,7 @@ def _references(node: Any, *, of_whole_rows: bool) -> Iterator[tuple[str, str]]:
 
 
 def _environment(ddl: Ddl, uses: NameUses) -> BindEnvironment:
-    return dataclasses.replace(expressions.environment(ddl), names=uses, text="")
+    return dataclasses.replace(expressions.environment(ddl), text="").for_definition(uses)
 
 
 def _asking(rows: Node, condition: Node) -> Node:

@@ -15,6 +15,7 @@ from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.registry import output_function
 
@@ -58,11 +59,12 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
     else:
         found = next(w for w in writer.indexes if w.index.id == index.id)
         values, types = found.values(row, ctx), found.types
+    context: EvalContext = ctx.eval
     names = ", ".join(
-        column_of(table, part.column_id).name if part.column_id else ctx.eval.catalog.visible(part.expression)
+        column_of(table, part.column_id).name if part.column_id else context.catalog.visible(part.expression or "")
         for part in index.columns
     )
-    shown = _shown_values(types, values, ctx.eval.settings)
+    shown = _shown_values(types, values, context.settings)
     return QueryError(
         f'duplicate key value violates unique constraint "{index.name}"',
         "23505",

@@ -13,8 +13,7 @@ from shardforge.encoding.keys import range_prefix
 from shardforge.scheduler.yielding import each, takes_long
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.sequences import SequenceState
-from shardforge.sql.catalog.sharing.sequence_service import SequenceStore, SerialKey
+from shardforge.sql.catalog.sharing.sequence_service import SerialKey
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.types import oids
@@ -35,8 +34,7 @@ class InsertLocks:
         """Ask for a single row's locks together with its key's value. `given` has NULL in the place of defaults."""
         if self._sequence is None:
             return
-        state: SequenceState = run.exec.session.sequences
-        store: SequenceStore = run.exec.session.instance.catalog.sequences
+        state, store = run.exec.session.sequences, run.exec.session.instance.catalog.sequences
         sequence, space = state.user.find(self._sequence), self._target.writer.primary
         key = SerialKey(range_prefix(storage_number(space.table), space.index.number), space.columns[0])
         shard = run.exec.coordinator.router.shard_of(key.prefix + b"\xff")  # new values lie at the table's end

@@ -83,7 +83,12 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     compiled = [compile_expression(arg, layout) for arg in args]
     if expression.proc >= FIRST_USER_OID and not expression.strict:
         use = _use(expression)
-        return lambda row, ctx: ctx.eval.session.routines.call_lazily(use, lambda place: compiled[place](row, ctx))
+
+        def call_lazily(row: Any, ctx: Any) -> Any:
+            context: EvalContext = ctx.eval
+            return context.session.routines.call_lazily(use, lambda place: compiled[place](row, ctx))
+
+        return call_lazily
     if found.needs_context:
         # A routine may call itself, and each call through a compiled form would take room on the C stack.
         if expression.strict and len(args) in _STRICT_WITH_CONTEXT and expression.proc < FIRST_USER_OID:

@@ -22,7 +22,6 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import filter_function, values_function
-from shardforge.sql.execute.vector_search import VectorSearch
 from shardforge.sql.plan import nodes
 from shardforge.sql.types.contrib.vector_metrics import METRICS, NearestSoFar
 
@@ -118,7 +117,7 @@ class NearestVectors(Operator):
         self, scan: nodes.VectorScan, around: bytes | str, wanted: int, run: Run, account: Account
     ) -> list[Row] | None:
         """Rows among which are the nearest ones that the index finds; None: it takes the exact way."""
-        search: VectorSearch | None = None if run.exec.session is None else run.exec.session.instance.vectors
+        search = run.exec.session.instance.vectors
         if search is None:
             return None
         nearest, breadth = NearestSoFar(self._metric, around, wanted), _breadth(scan.index, run)
@@ -152,10 +151,10 @@ class NearestVectors(Operator):
 
 def _breadth(index: Index, run: Run) -> int:
     """How many candidates a search keeps, by the session's settings."""
-    settings: Any = run.eval.settings
+    settings = run.eval.settings
     if index.method == "hnsw":
-        return BREADTH_FACTOR * int(settings.get("hnsw.ef_search"))
-    probes = int(settings.get("ivfflat.probes"))
+        return BREADTH_FACTOR * int(settings.show("hnsw.ef_search"))
+    probes = int(settings.show("ivfflat.probes"))
     return ALL_ROWS if probes >= vector_option(index, "lists") else int(DEFAULT_BREADTH * math.sqrt(probes))
 
 

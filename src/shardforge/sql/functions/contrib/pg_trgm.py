@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 from shardforge.encoding.letters import folded, without_newer
 from shardforge.errors import QueryError
@@ -163,8 +163,7 @@ def strict_word_similarity(needle: str, text: str) -> float:
 
 def limit(context: EvalContext, name: str) -> float:
     """A threshold as the session has it."""
-    settings: Any = context.settings
-    given = settings.get(name) if hasattr(settings, "get") else None
+    given = context.settings.get(name)
     return single(float(given)) if given else single(_LIMITS[name])
 
 
@@ -214,6 +213,5 @@ def set_limit(context: EvalContext, value: float) -> float:
         raise QueryError(
             f'{value:g} is outside the valid range for parameter "pg_trgm.similarity_threshold" (0 .. 1)', "22023"
         )
-    settings: Any = context.settings
-    settings.set("pg_trgm.similarity_threshold", f"{value:g}")
+    context.settings.set("pg_trgm.similarity_threshold", f"{value:g}")
     return value

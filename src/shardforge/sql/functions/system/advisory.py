@@ -32,16 +32,14 @@ def _lock(*, shared: bool, transactional: bool) -> Callable[..., str]:
 
 def _try_lock(*, shared: bool, transactional: bool) -> Callable[..., bool]:
     def try_lock(context: EvalContext, *parts: int) -> bool:
-        locks, number = context.session.advisory, _number(parts)
-        return bool(locks.acquire(number, shared=shared, transactional=transactional, waits=False))
+        return context.session.advisory.acquire(_number(parts), shared=shared, transactional=transactional, waits=False)
 
     return try_lock
 
 
 def _unlock(*, shared: bool) -> Callable[..., bool]:
     def unlock(context: EvalContext, *parts: int) -> bool:
-        locks, number = context.session.advisory, _number(parts)
-        return bool(locks.release(number, shared=shared))
+        return context.session.advisory.release(_number(parts), shared=shared)
 
     return unlock
 

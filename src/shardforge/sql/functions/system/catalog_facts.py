@@ -5,13 +5,14 @@ Source: PostgreSQL 15, src/backend/utils/adt/{amutils,misc,pgstatfuncs}.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from shardforge.errors import abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.telemetry.usage import Counts
 
 _METHODS: Final = {403: "btree", 405: "hash", 783: "gist", 2742: "gin", 4000: "spgist", 3580: "brin"}
 _OF_METHOD: Final = {
@@ -46,7 +47,7 @@ def pg_indexam_has_property(method: int, name: str) -> bool | None:
 @implements("pg_index_has_property", context=True)
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
     """Whether an index can do something."""
-    index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
+    index = context.catalog.index_by_id(oid)
     found = _OF_INDEX.get(abridged(name).lower())
     return None if found is None or index is None else index.method in found
 
@@ -54,7 +55,7 @@ def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | N
 @implements("pg_index_column_has_property", context=True)
 def pg_index_column_has_property(context: EvalContext, oid: int, column: int, name: str) -> bool | None:
     """Whether a column of an index is ordered so, or can be used so."""
-    index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
+    index = context.catalog.index_by_id(oid)
     if index is None or not 1 <= column <= len(index.columns) + len(index.include):
         return None
     name = abridged(name).lower()
@@ -68,7 +69,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
         "nulls_last": not part.nulls_first,
     }
     if name in orders:
-        return ordered and bool(orders[name])
+        return ordered and orders[name]
     found = _OF_COLUMN.get(name)
     return None if found is None else index.method in found
 
@@ -89,7 +90,7 @@ _UPDATE, _INSERT, _DELETE = 4, 8, 16
 @implements("pg_relation_is_updatable", context=True)
 def pg_relation_is_updatable(context: EvalContext, oid: int, include_triggers: bool) -> int:
     """The bits of UPDATE, INSERT and DELETE, for those that the relation takes."""
-    events: str = context.catalog.writable(oid, 0, include_triggers)
+    events = context.catalog.writable(oid, 0, include_triggers)
     return sum(bit for letter, bit in (("u", _UPDATE), ("i", _INSERT), ("d", _DELETE)) if letter in events)
 
 
@@ -102,22 +103,20 @@ def pg_column_is_updatable(context: EvalContext, oid: int, column: int, include_
 # ---------------------------------------------------------------- what was done with a table
 
 
-def _count(source: str, name: str) -> None:
+def _usage(counter: Callable[[Counts], int], *names: str) -> None:
+    """Register functions that return one counter of a table or an index."""
+
     def ask(context: EvalContext, oid: int) -> int:
-        count: int = getattr(context.session.instance.usage.of(oid), name)
-        return count
+        return counter(context.session.instance.usage.of(oid))
 
-    implements(source, context=True)(ask)
+    implements(*names, context=True)(ask)
 
 
-for _source, _name in (
-    ("tuples_returned", "rows_read"),
-    ("tuples_fetched", "rows_read"),
-    ("tuples_inserted", "inserted"),
-    ("tuples_updated", "updated"),
-    ("tuples_deleted", "deleted"),
-):
-    _count(f"pg_stat_get_{_source}", _name)
+_usage(lambda counts: counts.scans, "pg_stat_get_numscans")
+_usage(lambda counts: counts.rows_read, "pg_stat_get_tuples_returned", "pg_stat_get_tuples_fetched")
+_usage(lambda counts: counts.inserted, "pg_stat_get_tuples_inserted")
+_usage(lambda counts: counts.updated, "pg_stat_get_tuples_updated")
+_usage(lambda counts: counts.deleted, "pg_stat_get_tuples_deleted")
 
 
 def _sampled(name: str, unknown: int | None) -> None:
@@ -135,11 +134,8 @@ for _name in ("last_analyze_time", "last_autoanalyze_time"):
 
 
 def _rows(context: EvalContext, oid: int) -> tuple[int, int]:
-    table: Any = context.catalog.snapshot.table_by_id(oid)
-    found: tuple[int, int] = (
-        (0, 0) if table is None else context.session.instance.sizes(context.catalog.snapshot).rows(table)
-    )
-    return found
+    table = context.catalog.snapshot.table_by_id(oid)
+    return (0, 0) if table is None else context.session.instance.sizes(context.catalog.snapshot).rows(table)
 
 
 implements("pg_stat_get_live_tuples", context=True)(lambda context, oid: _rows(context, oid)[0])

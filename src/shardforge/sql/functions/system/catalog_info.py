@@ -1,12 +1,6 @@
 """Functions about the catalog's objects: names to oids, definitions, descriptions, visibility, sizes, privileges.
 
-`context.catalog` answers, by these methods (oids are ints; None means SQL's NULL):
-regclass_in(text), regclass_out(oid) and the same for regtype, regnamespace, regrole, regproc; table_is_visible(oid);
-get_expr(text, relation, pretty); get_constraintdef(oid, pretty); get_indexdef(oid, column, pretty);
-get_viewdef(oid, pretty, width); get_userbyid(oid); get_serial_sequence(table, column); obj_description(oid, catalog);
-col_description(oid, column); shobj_description(oid, catalog); current_schemas(implicit);
-nextval(oid), currval(oid), lastval(), setval(oid, value, called). `context.session.instance.sizes` measures.
-has_privilege(kind, role, object, column, rights), has_role(role, other, rights).
+`context.catalog` has the answers (`host.CatalogAnswers`), and most functions here only pass their arguments on.
 Source: PostgreSQL 15, chapter 9.26 of the manual and src/backend/utils/adt/{ruleutils,regproc,acl}.c.
 """
 
@@ -19,27 +13,37 @@ from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import CatalogAnswers, Sizes
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.registry import UNNAMED, find_type
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.types.values import Array
 
+
+def _forward(method: Callable[[CatalogAnswers], Callable[..., object]], *sources: str) -> None:
+    """Register functions that pass their arguments on to a method of the catalog."""
+
+    def ask(context: EvalContext, *args: object) -> object:
+        return method(context.catalog)(*args)
+
+    implements(*sources, context=True)(ask)
+
+
 # ---------------------------------------------------------------- names to oids
 
 
-@implements("text_regclass", context=True)
-def text_regclass(context: EvalContext, name: str) -> int:
-    """A relation's oid; 42P01 when there is none."""
-    return int(context.catalog.regclass_in(name))
+_forward(lambda catalog: catalog.regclass_in, "text_regclass")
 
 
 _ABSENT = ("42P01", "42704", "42883", "3F000", "42725")
 
 
-def _or_null(method: str) -> Callable[[EvalContext, str], int | None]:
+def _or_null(method: Callable[[CatalogAnswers], Callable[[str], int]]) -> Callable[[EvalContext, str], int | None]:
+    """A function that looks a name up by a method of the catalog, and returns NULL where that finds nothing."""
+
     def look_up(context: EvalContext, name: str) -> int | None:
         try:
-            return int(getattr(context.catalog, method)(name))
+            return method(context.catalog)(name)
         except QueryError as error:
             if error.sqlstate in _ABSENT:
                 return None
@@ -48,24 +52,21 @@ def _or_null(method: str) -> Callable[[EvalContext, str], int | None]:
     return look_up
 
 
-for _kind in (
-    "regclass",
-    "regtype",
-    "regnamespace",
-    "regrole",
-    "regproc",
-    "regprocedure",
-    "regoper",
-    "regoperator",
-    "regcollation",
-):
-    implements(f"to_{_kind}", context=True)(_or_null(f"{_kind}_in"))
+to_regtype = implements("to_regtype", context=True)(_or_null(lambda catalog: catalog.regtype_in))
+implements("to_regclass", context=True)(_or_null(lambda catalog: catalog.regclass_in))
+implements("to_regnamespace", context=True)(_or_null(lambda catalog: catalog.regnamespace_in))
+implements("to_regrole", context=True)(_or_null(lambda catalog: catalog.regrole_in))
+implements("to_regproc", context=True)(_or_null(lambda catalog: catalog.regproc_in))
+implements("to_regprocedure", context=True)(_or_null(lambda catalog: catalog.regprocedure_in))
+implements("to_regoper", context=True)(_or_null(lambda catalog: catalog.regoper_in))
+implements("to_regoperator", context=True)(_or_null(lambda catalog: catalog.regoperator_in))
+implements("to_regcollation", context=True)(_or_null(lambda catalog: catalog.regcollation_in))
 
 
 @implements("to_regtypemod", context=True)
 def to_regtypemod(context: EvalContext, name: str) -> int | None:
     """The modifier in a type's name; -1 for none, and NULL if there is no such type."""
-    return None if _or_null("regtype_in")(context, name) is None else context.catalog.named_types.find(name).modifier
+    return None if to_regtype(context, name) is None else context.catalog.named_type(name).modifier
 
 
 @implements("pg_basetype", context=True)
@@ -73,18 +74,14 @@ def pg_basetype(context: EvalContext, oid: int) -> int | None:
     """The type below all domains; NULL if there is no such type."""
     domain = context.catalog.snapshot.domain_by_id(oid)
     if domain is not None and domain.id == oid:
-        return int(domain.type_oid)
+        return domain.type_oid
     return oid if oid and context.catalog.format_type(oid, None) != UNNAMED else None
 
 
 # ---------------------------------------------------------------- visibility
 
 
-@implements("pg_table_is_visible", context=True)
-def pg_table_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the bare name finds this relation."""
-    answer: bool | None = context.catalog.table_is_visible(oid)
-    return answer
+_forward(lambda catalog: catalog.table_is_visible, "pg_table_is_visible")
 
 
 @implements("pg_type_is_visible", context=True)
@@ -92,8 +89,7 @@ def pg_type_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this type; a row type is as visible as its relation."""
     if find_type(oid) is not None and oid < ENUM_OIDS.start and oid not in pgdata.EXTENSION_OIDS:
         return True
-    answer = getattr(context.catalog, "type_is_visible", None)
-    return None if answer is None else answer(oid)
+    return context.catalog.type_is_visible(oid)
 
 
 implements("pg_operator_is_visible")(lambda oid: True if pgdata.operator_by_oid(oid) else None)
@@ -105,17 +101,8 @@ implements(
 )(lambda oid: True)
 
 
-@implements(
-    "pg_collation_is_visible",
-    "pg_statistics_obj_is_visible",
-    "pg_ts_config_is_visible",
-    "pg_ts_dict_is_visible",
-    context=True,
-)
-def search_object_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the bare name finds this collation, or configuration or dictionary of text search."""
-    answer: bool | None = context.catalog.object_is_visible(oid)
-    return answer
+_forward(lambda catalog: catalog.object_is_visible, "pg_collation_is_visible", "pg_statistics_obj_is_visible")
+_forward(lambda catalog: catalog.object_is_visible, "pg_ts_config_is_visible", "pg_ts_dict_is_visible")
 
 
 @implements("pg_ts_template_is_visible", context=True)
@@ -123,58 +110,39 @@ def template_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this template; that of an extension is where its dictionary is."""
     if oid not in TEMPLATES.values():
         return None
-    return True if oid != TEMPLATES["unaccent"] else search_object_is_visible(context, UNACCENT)
+    return True if oid != TEMPLATES["unaccent"] else context.catalog.object_is_visible(UNACCENT)
 
 
 # ---------------------------------------------------------------- definitions
 
 
-def _from_catalog(method: str, *extra: Any) -> Callable[..., Any]:
-    """Ask the catalog's method with the arguments, then `extra` for what the call leaves out."""
-
-    def ask(context: EvalContext, *args: Any) -> Any:
-        return getattr(context.catalog, method)(*args, *extra)
-
-    return ask
-
-
-def _register(source: str, method: str, *extra: Any) -> None:
-    implements(source, context=True)(_from_catalog(method, *extra))
-
-
-_register("pg_get_expr", "get_expr", False)
-_register("pg_get_expr_ext", "get_expr")
-_register("pg_get_constraintdef", "get_constraintdef", False)
-_register("pg_get_constraintdef_ext", "get_constraintdef")
-_register("pg_get_indexdef", "get_indexdef", 0, False)
-_register("pg_get_indexdef_ext", "get_indexdef")
-_register("pg_get_viewdef", "get_viewdef", False)
-_register("pg_get_viewdef_ext", "get_viewdef")
-_register("pg_get_userbyid", "get_userbyid")
-_register("pg_get_triggerdef", "get_triggerdef", False)
-_register("pg_get_triggerdef_ext", "get_triggerdef")
-_register("pg_get_ruledef", "get_ruledef", False)
-_register("pg_get_ruledef_ext", "get_ruledef")
-_register("pg_get_serial_sequence", "get_serial_sequence")
-
-
-_register("row_security_active", "row_security_active")
+_forward(lambda catalog: catalog.get_expr, "pg_get_expr", "pg_get_expr_ext")
+_forward(lambda catalog: catalog.get_constraintdef, "pg_get_constraintdef", "pg_get_constraintdef_ext")
+_forward(lambda catalog: catalog.get_indexdef, "pg_get_indexdef", "pg_get_indexdef_ext")
+_forward(lambda catalog: catalog.get_viewdef, "pg_get_viewdef", "pg_get_viewdef_ext")
+_forward(lambda catalog: catalog.get_userbyid, "pg_get_userbyid")
+_forward(lambda catalog: catalog.get_triggerdef, "pg_get_triggerdef", "pg_get_triggerdef_ext")
+_forward(lambda catalog: catalog.get_ruledef, "pg_get_ruledef", "pg_get_ruledef_ext")
+_forward(lambda catalog: catalog.get_serial_sequence, "pg_get_serial_sequence")
+_forward(lambda catalog: catalog.row_security_active, "row_security_active")
 
 
 @implements("row_security_active_name", context=True)
-def row_security_active_name(context: EvalContext, name: str) -> Any:
+def row_security_active_name(context: EvalContext, name: str) -> bool:
     """Whether the policies of a table hold for the current user."""
     return context.catalog.row_security_active(context.catalog.regclass_in(name))
 
 
-def _viewdef_by_name(context: EvalContext, name: str, pretty: bool = False) -> Any:
+@implements("pg_get_viewdef_name", "pg_get_viewdef_name_ext", context=True)
+def viewdef_by_name(context: EvalContext, name: str, pretty: bool = False) -> str | None:
+    """The query of the view with this name."""
     return context.catalog.get_viewdef(context.catalog.regclass_in(name), pretty)
 
 
-implements("pg_get_viewdef_name", "pg_get_viewdef_name_ext", context=True)(_viewdef_by_name)
-implements("pg_get_viewdef_wrap", context=True)(
-    lambda context, oid, columns: context.catalog.get_viewdef(oid, True, columns)
-)
+@implements("pg_get_viewdef_wrap", context=True)
+def viewdef_wrapped(context: EvalContext, oid: int, columns: int) -> str | None:
+    """A view's query, with its lists wrapped at a width."""
+    return context.catalog.get_viewdef(oid, True, columns)
 
 
 @implements("pg_get_statisticsobjdef", context=True)
@@ -198,14 +166,14 @@ def pg_get_statisticsobjdef_expressions(context: EvalContext, oid: int) -> Array
     return Array(found[2]) if found is not None and found[2] else None
 
 
-_register("pg_relation_is_publishable", "relation_is_publishable")
-_register("pg_get_replica_identity_index", "replica_identity_index")
-_register("pg_get_publication_tables", "publication_tables")
-_register("pg_get_publication_tables_16", "tables_of_publications")
-_register("pg_get_partkeydef", "get_partkeydef")
-_register("pg_get_partition_constraintdef", "get_partition_constraintdef")
-_register("pg_partition_ancestors", "partition_ancestors")
-_register("pg_partition_tree", "partition_tree")
+_forward(lambda catalog: catalog.relation_is_publishable, "pg_relation_is_publishable")
+_forward(lambda catalog: catalog.replica_identity_index, "pg_get_replica_identity_index")
+_forward(lambda catalog: catalog.publication_tables, "pg_get_publication_tables")
+_forward(lambda catalog: catalog.tables_of_publications, "pg_get_publication_tables_16")
+_forward(lambda catalog: catalog.get_partkeydef, "pg_get_partkeydef")
+_forward(lambda catalog: catalog.get_partition_constraintdef, "pg_get_partition_constraintdef")
+_forward(lambda catalog: catalog.partition_ancestors, "pg_partition_ancestors")
+_forward(lambda catalog: catalog.partition_tree, "pg_partition_tree")
 
 
 @implements("pg_partition_root", context=True)
@@ -225,11 +193,10 @@ def pg_options_to_table(options: Array) -> Iterator[tuple[str, str | None]]:
 # ---------------------------------------------------------------- descriptions
 
 
-_register("obj_description(oid,name)", "obj_description")
-_register("obj_description(oid)", "obj_description", None)
-_register("col_description(oid,integer)", "col_description")
-_register("shobj_description(oid,name)", "shobj_description")
-_register("pg_describe_object", "describe_object")
+_forward(lambda catalog: catalog.obj_description, "obj_description(oid,name)", "obj_description(oid)")
+_forward(lambda catalog: catalog.col_description, "col_description(oid,integer)")
+_forward(lambda catalog: catalog.shobj_description, "shobj_description(oid,name)")
+_forward(lambda catalog: catalog.describe_object, "pg_describe_object")
 
 # ---------------------------------------------------------------- sequences
 
@@ -237,8 +204,7 @@ _register("pg_describe_object", "describe_object")
 @implements("nextval_oid", context=True)
 def nextval(context: EvalContext, oid: int) -> int:
     """The next value of a sequence."""
-    value: int = context.catalog.nextval(oid)
-    return value
+    return context.catalog.nextval(oid)
 
 
 @implements("setval_oid", "setval3_oid", context=True)
@@ -248,54 +214,34 @@ def setval(context: EvalContext, oid: int, value: int, called: bool = True) -> i
     return value
 
 
-@implements("currval_oid", context=True)
-def currval(context: EvalContext, oid: int) -> int:
-    """The last value of a sequence here."""
-    value: int = context.catalog.currval(oid)
-    return value
-
-
-@implements("lastval", context=True)
-def lastval(context: EvalContext) -> int:
-    """The last value of any sequence here."""
-    value: int = context.catalog.lastval()
-    return value
+_forward(lambda catalog: catalog.currval, "currval_oid")
+_forward(lambda catalog: catalog.lastval, "lastval")
 
 
 # ---------------------------------------------------------------- sizes
 
 
-def _size_function(source: str, method: str) -> None:
-    def ask(context: EvalContext, which: Any) -> int | None:
-        size: int | None = getattr(context.session.instance.sizes(context.catalog.snapshot), method)(which)
-        return size
+def _size(method: Callable[[Sizes], Callable[[Any], int | None]], *sources: str) -> None:
+    """Register functions that measure the object with an oid or a name."""
 
-    implements(source, context=True)(ask)
+    def ask(context: EvalContext, which: int | str) -> int | None:
+        return method(context.session.instance.sizes(context.catalog.snapshot))(which)
 
-
-_size_function("pg_relation_size(regclass)", "relation")
-_size_function("pg_table_size", "relation")
-_size_function("pg_indexes_size", "indexes")
-_size_function("pg_total_relation_size", "total")
-_size_function("pg_database_size_oid", "database")
-_size_function("pg_database_size_name", "database")
-_size_function("pg_tablespace_size_oid", "tablespace")
-_size_function("pg_tablespace_size_name", "tablespace")
+    implements(*sources, context=True)(ask)
 
 
-@implements("pg_stat_get_numscans", context=True)
-def pg_stat_get_numscans(context: EvalContext, oid: int) -> int:
-    """How often a table was scanned, or an index used."""
-    scans: int = context.session.instance.usage.of(oid).scans
-    return scans
+_size(lambda sizes: sizes.relation, "pg_relation_size(regclass)", "pg_table_size")
+_size(lambda sizes: sizes.indexes, "pg_indexes_size")
+_size(lambda sizes: sizes.total, "pg_total_relation_size")
+_size(lambda sizes: sizes.database, "pg_database_size_oid", "pg_database_size_name")
+_size(lambda sizes: sizes.tablespace, "pg_tablespace_size_oid", "pg_tablespace_size_name")
 
 
 @implements("pg_relation_size", context=True)
 def pg_relation_size_fork(context: EvalContext, oid: int, fork: str) -> int | None:
     """Only the main fork holds anything."""
     if fork == "main":
-        size: int | None = context.session.instance.sizes(context.catalog.snapshot).relation(oid)
-        return size
+        return context.session.instance.sizes(context.catalog.snapshot).relation(oid)
     if fork in ("fsm", "vm", "init"):
         return 0
     raise QueryError("invalid fork name", "22023", hint='Valid fork names are "main", "fsm", "vm", and "init".')
@@ -308,9 +254,8 @@ def _privilege(kind: str, *, with_role: bool) -> Callable[..., bool | None]:
     """has_..._privilege([role,] object, [column,] rights)."""
 
     def check(context: EvalContext, *args: Any) -> bool | None:
-        role, (found, *column, text) = (args[0], args[1:]) if with_role else (context.session.settings.user, args)
-        answer: bool | None = context.catalog.has_privilege(kind, role, found, column[0] if column else None, text)
-        return answer
+        role, (found, *column, text) = (args[0], args[1:]) if with_role else (context.settings.user, args)
+        return context.catalog.has_privilege(kind, role, found, column[0] if column else None, text)
 
     return check
 
@@ -331,12 +276,10 @@ for _suffix in ("name_name", "name_attnum", "id_name", "id_attnum"):
 @implements("pg_has_role_name", "pg_has_role_id", context=True)
 def pg_has_role(context: EvalContext, role: str | int, text: str) -> bool | None:
     """Whether the current user is a member of a role, or has its rights."""
-    answer: bool | None = context.catalog.has_role(context.session.settings.user, role, text)
-    return answer
+    return context.catalog.has_role(context.settings.user, role, text)
 
 
 @implements(*(f"pg_has_role_{a}_{b}" for a in ("name", "id") for b in ("name", "id")), context=True)
 def pg_has_role_of(context: EvalContext, user: str | int, role: str | int, text: str) -> bool | None:
     """Whether a role is a member of another, or has its rights."""
-    answer: bool | None = context.catalog.has_role(user, role, text)
-    return answer
+    return context.catalog.has_role(user, role, text)

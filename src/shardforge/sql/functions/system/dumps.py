@@ -15,13 +15,11 @@ from shardforge.sql.types.values import Record
 @implements("pg_get_sequence_data", context=True)
 def sequence_data(context: EvalContext, oid: int) -> Record:
     """The position of a sequence; NULLs if it is none, or the user may not read it."""
-    sequence, found = context.catalog.snapshot.sequence_by_id(oid), (None, None)
-    if sequence is not None and context.catalog.has_privilege(
-        "sequence", context.session.settings.user, oid, None, "SELECT"
-    ):
-        [position] = context.session.virtual_context().sequence_positions([sequence])
-        found = position.last, position.called
-    return Record(found, (oids.INT8, oids.BOOL))
+    sequence, types = context.catalog.snapshot.sequence_by_id(oid), (oids.INT8, oids.BOOL)
+    if sequence is None or not context.catalog.has_privilege("sequence", context.settings.user, oid, None, "SELECT"):
+        return Record((None, None), types)
+    [position] = context.session.virtual_context().sequence_positions([sequence])
+    return Record((position.last, position.called), types)
 
 
 def _restoring(arg_types: tuple[int, ...], *, of_column: bool) -> Callable[..., bool]:
@@ -29,7 +27,7 @@ def _restoring(arg_types: tuple[int, ...], *, of_column: bool) -> Callable[..., 
 
     def call(context: EvalContext, *values: Any) -> bool:
         arguments = list(zip(types, values, strict=True))
-        return bool(wait_here(context.session.restore_statistics(arguments, of_column=of_column)))
+        return wait_here(context.session.restore_statistics(arguments, of_column=of_column))
 
     return call
 

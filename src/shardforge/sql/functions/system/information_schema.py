@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from shardforge.sql import pgdata
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.integers import parse_int4
 from shardforge.sql.types.registry import format_type, typmod_in
@@ -31,9 +32,9 @@ def expand_array(array: Array) -> Iterator[tuple[Any, int]]:
 
 
 @implements("_pg_index_position", context=True)
-def index_position(context: Any, oid: int, attnum: int) -> int | None:
+def index_position(context: EvalContext, oid: int, attnum: int) -> int | None:
     """The place of a table's column in an index."""
-    index = getattr(context.catalog.snapshot.relation_by_id(oid), "index", None)
+    index = context.catalog.index_by_id(oid)
     columns = [] if index is None else [*(part.column_id for part in index.columns), *index.include]
     return columns.index(attnum) + 1 if attnum in columns else None
 

@@ -6,58 +6,52 @@ Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import LargeObjects
 from shardforge.sql.functions.registry import implements
 
-_METHODS: Final = {
-    "be_lo_create": "create",
-    "be_lo_unlink": "unlink",
-    "be_lo_open": "open",
-    "be_lo_close": "close",
-    "be_loread": "read",
-    "be_lowrite": "write",
-    "be_lo_lseek64": "seek",
-    "be_lo_tell64": "tell",
-    "be_lo_truncate": "truncate",
-    "be_lo_truncate64": "truncate",
-    "be_lo_from_bytea": "from_bytes",
-    "be_lo_get": "get",
-    "be_lo_get_fragment": "get",
-    "be_lo_put": "put",
-}
-"""By PostgreSQL's names: what does it."""
 _INT4_MAX: Final = 2**31 - 1
 
 
-def _carry_out(context: EvalContext, method: str, *args: Any) -> Any:
-    """The result of a method of the session's large objects."""
-    return wait_here(getattr(context.session.large_objects, method)(*args))
+def _forward(method: Callable[[LargeObjects], Callable[..., Awaitable[object]]], *sources: str) -> None:
+    """Register functions that pass their arguments on to a method of the session's large objects."""
+
+    def call(context: EvalContext, *args: object) -> object:
+        return wait_here(method(context.session.large_objects)(*args))
+
+    implements(*sources, context=True)(call)
 
 
-def _function(method: str) -> Callable[..., Any]:
-    return lambda context, *args: _carry_out(context, method, *args)
-
-
-for _name, _method in _METHODS.items():
-    implements(_name, context=True)(_function(_method))
+_forward(lambda objects: objects.create, "be_lo_create")
+_forward(lambda objects: objects.from_bytes, "be_lo_from_bytea")
+_forward(lambda objects: objects.unlink, "be_lo_unlink")
+_forward(lambda objects: objects.get, "be_lo_get", "be_lo_get_fragment")
+_forward(lambda objects: objects.put, "be_lo_put")
+_forward(lambda objects: objects.open, "be_lo_open")
+_forward(lambda objects: objects.close, "be_lo_close")
+_forward(lambda objects: objects.read, "be_loread")
+_forward(lambda objects: objects.write, "be_lowrite")
+_forward(lambda objects: objects.seek, "be_lo_lseek64")
+_forward(lambda objects: objects.tell, "be_lo_tell64")
+_forward(lambda objects: objects.truncate, "be_lo_truncate", "be_lo_truncate64")
 
 
 @implements(*(f"has_largeobject_privilege_{form}" for form in ("id", "id_id", "name_id")), context=True)
-def has_largeobject_privilege(context: EvalContext, *args: Any) -> Any:
+def has_largeobject_privilege(context: EvalContext, *args: Any) -> bool | None:
     """has_largeobject_privilege([role,] object, rights)."""
-    role = args[0] if len(args) == 3 else context.session.settings.user
-    return _carry_out(context, "has_privilege", role, *args[-2:])
+    role = args[0] if len(args) == 3 else context.settings.user
+    return wait_here(context.session.large_objects.has_privilege(role, *args[-2:]))
 
 
 @implements("be_lo_creat", context=True)
 def lo_creat(context: EvalContext, mode: int) -> int:
     """A new object; the mode means nothing any more."""
-    return int(_carry_out(context, "create", 0))
+    return wait_here(context.session.large_objects.create(0))
 
 
 def _small(place: int, name: str, number: int) -> int:
@@ -69,13 +63,13 @@ def _small(place: int, name: str, number: int) -> int:
 @implements("be_lo_lseek", context=True)
 def lo_lseek(context: EvalContext, number: int, offset: int, whence: int) -> int:
     """lo_lseek64 for objects of less than two gigabytes."""
-    return _small(_carry_out(context, "seek", number, offset, whence), "lo_lseek", number)
+    return _small(wait_here(context.session.large_objects.seek(number, offset, whence)), "lo_lseek", number)
 
 
 @implements("be_lo_tell", context=True)
 def lo_tell(context: EvalContext, number: int) -> int:
     """lo_tell64 for objects of less than two gigabytes."""
-    return _small(_carry_out(context, "tell", number), "lo_tell", number)
+    return _small(wait_here(context.session.large_objects.tell(number)), "lo_tell", number)
 
 
 @implements("be_lo_import", "be_lo_import_with_oid", "be_lo_export", context=True)

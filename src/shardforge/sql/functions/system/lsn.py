@@ -24,7 +24,7 @@ implements("pg_lsn_mi", "pg_wal_lsn_diff")(lambda one, other: Decimal(one - othe
 @implements("pg_current_wal_lsn", "pg_current_wal_insert_lsn", "pg_current_wal_flush_lsn", context=True)
 def current_position(context: EvalContext) -> int:
     """A position behind every commit so far. Positions are the timestamps of commits."""
-    return int(context.session.unique_us()) + UNIX_EPOCH_TO_2000_US
+    return context.session.unique_us() + UNIX_EPOCH_TO_2000_US
 
 
 @implements("pg_control_checkpoint", context=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 
@@ -14,10 +15,7 @@ _WORDS = {"o": "OUT ", "b": "INOUT ", "v": "VARIADIC "}
 
 
 def _row(context: EvalContext, oid: int) -> pgdata.ProcRow | None:
-    known: pgdata.ProcRow | None = pgdata.proc_by_oid(oid)
-    if known is None and context.catalog is not None:
-        known = context.catalog.proc_row(oid)
-    return known
+    return pgdata.proc_by_oid(oid) or context.catalog.proc_row(oid)
 
 
 def _arguments(context: EvalContext, oid: int, *, defaults: bool) -> str | None:
@@ -37,7 +35,7 @@ def _arguments(context: EvalContext, oid: int, *, defaults: bool) -> str | None:
         if mode == "t":
             continue
         word = "IN " if proc.prokind == "p" and mode == "i" else _WORDS.get(mode, "")
-        text = word + (f"{context.catalog.quoted(name)} " if name else "") + context.catalog.format_type(type_oid, None)
+        text = word + (f"{quote_identifier(name)} " if name else "") + context.catalog.format_type(type_oid, None)
         if mode in "ibv":
             if defaults and position >= first_default:
                 text += f" DEFAULT {context.catalog.visible(proc.defaults[position - first_default])}"
@@ -70,13 +68,13 @@ def pg_get_function_result(context: EvalContext, oid: int) -> str | None:
         return None
     name_of = context.catalog.format_type
     table = [
-        f"{context.catalog.quoted(name)} {name_of(type_oid, None)}"
+        f"{quote_identifier(name)} {name_of(type_oid, None)}"
         for type_oid, mode, name in zip(proc.proallargtypes, proc.proargmodes, proc.proargnames, strict=False)
         if mode == "t"
     ]
     if table:
         return f"TABLE({', '.join(table)})"
-    return ("SETOF " if proc.proretset else "") + str(name_of(proc.prorettype, None))
+    return ("SETOF " if proc.proretset else "") + name_of(proc.prorettype, None)
 
 
 @implements("pg_get_function_arg_default", context=True)
@@ -86,7 +84,7 @@ def pg_get_function_arg_default(context: EvalContext, oid: int, position: int) -
     if proc is None:
         return None
     index = position - 1 - (proc.pronargs - proc.pronargdefaults)
-    return str(context.catalog.visible(proc.defaults[index])) if 0 <= index < proc.pronargdefaults else None
+    return context.catalog.visible(proc.defaults[index]) if 0 <= index < proc.pronargdefaults else None
 
 
 @implements("pg_get_functiondef", context=True)
@@ -107,8 +105,7 @@ def pg_get_functiondef(context: EvalContext, oid: int) -> str | None:
 @implements("pg_get_function_sqlbody", context=True)
 def pg_get_function_sqlbody(context: EvalContext, oid: int) -> str | None:
     """The body of a function that is written as SQL's standard has it."""
-    found: str | None = context.catalog.standard_body(oid)
-    return found
+    return context.catalog.standard_body(oid)
 
 
 @implements("pg_function_is_visible", context=True)
@@ -116,5 +113,4 @@ def pg_function_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name, with the types of the arguments, finds this function."""
     if pgdata.proc_by_oid(oid) is not None:
         return True
-    found: bool | None = context.catalog.routine_is_visible(oid)
-    return found
+    return context.catalog.routine_is_visible(oid)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -20,9 +19,8 @@ _NAME_AND_POSITION = oids.NAME, oids.PG_LSN
 @implements("pg_create_logical_replication_slot", context=True)
 def create_slot(context: EvalContext, name: str, plugin: str, temporary: bool, two_phase: bool) -> Record:
     """The new slot's name and position. No transaction is ever prepared, so `two_phase` changes nothing."""
-    return Record(
-        (name, wait_here(context.session.slots.create(name, plugin, temporary=temporary))), _NAME_AND_POSITION
-    )
+    position = wait_here(context.session.slots.create(name, plugin, temporary=temporary))
+    return Record((name, position), _NAME_AND_POSITION)
 
 
 @implements("pg_drop_replication_slot", context=True)
@@ -78,10 +76,10 @@ def emit_message(
 ) -> int:
     """Write a message for the database's slots. It is as durable as a commit, so `flush` changes nothing."""
     data = sliced.encoded(content) if isinstance(content, str) else content
-    return int(wait_here(context.session.replication_functions.emit(prefix, data, transactional=transactional)))
+    return wait_here(context.session.replication_functions.emit(prefix, data, transactional=transactional))
 
 
 @implements("pg_export_snapshot", context=True)
-def export_snapshot(context: EvalContext) -> Any:
+def export_snapshot(context: EvalContext) -> str:
     """The identifier under which others can take the statement's snapshot until this transaction ends."""
     return wait_here(context.session.export_snapshot())

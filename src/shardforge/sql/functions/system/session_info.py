@@ -1,16 +1,16 @@
 """Functions about the session and the server: settings, names, encodings, and what is constant here.
 
-`context.session` is asked for process_id, user, database, query, and for other sessions (`backends`);
-`context.settings` for show, get and set. Source: PostgreSQL 15, chapters 9.26 and 9.27 of the manual.
+Source: PostgreSQL 15, chapters 9.26 and 9.27 of the manual.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
@@ -18,15 +18,17 @@ from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array
 
 
+def _fact(source: str, answer: Callable[[EvalContext], object]) -> None:
+    """Register a function without arguments that reads its result from the context."""
+    implements(source, context=True)(answer)
+
+
 @implements("currtid_byrelname", context=True)
-def current_key(context: EvalContext, cursor: str, table: int, place: int | None = None, name: str = "") -> Any:
+def current_key(context: EvalContext, cursor: object, table: int, place: int | None = None, name: str = "") -> object:
     """A part of the key of the row that a cursor stands on: see `bind.dml.current_of`. Raises: 34000, 24000."""
     if place is None:
         raise unsupported("currtid2")
-    found = context.session.cursors.get(cursor)
-    if found is None:
-        raise QueryError(f'cursor "{cursor}" does not exist', "34000")
-    return found.places.key_of(cursor, table, place, name)
+    return context.session.key_at_cursor(str(cursor), table, place, name)  # a variable of any type may name it
 
 
 @implements("PG_char_to_encoding")
@@ -43,29 +45,26 @@ def encoding_name(number: int) -> str:
 
 
 implements("getdatabaseencoding")(lambda: "UTF8")
-implements("pg_client_encoding", context=True)(lambda context: context.settings.show("client_encoding"))
+_fact("pg_client_encoding", lambda context: context.settings.show("client_encoding"))
 
 
 # ---------------------------------------------------------------- settings
 
 
 @implements("show_config_by_name", context=True)
-def current_setting(context: Any, name: str) -> str:
+def current_setting(context: EvalContext, name: str) -> str:
     """SHOW as a function."""
-    return str(context.settings.show(name))
+    return context.settings.show(name)
 
 
 @implements("show_config_by_name_missing_ok", context=True)
-def current_setting_missing_ok(context: Any, name: str, missing_ok: bool) -> str | None:
+def current_setting_missing_ok(context: EvalContext, name: str, missing_ok: bool) -> str | None:
     """SHOW as a function; NULL for an unknown name when allowed."""
-    if missing_ok:
-        value = context.settings.get(name)
-        return None if value is None else str(value)
-    return str(context.settings.show(name))
+    return context.settings.get(name) if missing_ok else context.settings.show(name)
 
 
 @implements("set_config_by_name", context=True)
-def set_config(context: Any, name: str | None, value: str | None, local: bool | None) -> str:
+def set_config(context: EvalContext, name: str | None, value: str | None, local: bool | None) -> str:
     """SET as a function; the new value."""
     if name is None:
         raise QueryError("SET requires parameter name", "22004")
@@ -73,7 +72,7 @@ def set_config(context: Any, name: str | None, value: str | None, local: bool | 
         context.settings.reset(name)
     else:
         context.settings.set(name, value, local=bool(local))
-    return str(context.settings.show(name))
+    return context.settings.show(name)
 
 
 @implements("pg_reload_conf", context=True)
@@ -81,27 +80,27 @@ def pg_reload_conf(context: EvalContext) -> bool:
     """Have every node read its configuration and its certificates again; whether all could."""
     if context.session.access is not None:
         raise QueryError("permission denied for function pg_reload_conf", "42501")
-    return bool(wait_here(context.session.backends.reload()))
+    return wait_here(context.session.backends.reload())
 
 
 @implements("pgsql_version", context=True)
-def version(context: Any) -> str:
+def version(context: EvalContext) -> str:
     """The version that clients read: PostgreSQL's number first."""
     return f"PostgreSQL {context.settings.show('server_version')}"
 
 
 # ---------------------------------------------------------------- who and where
 
-implements("current_user", context=True)(lambda context: context.settings.user)
-implements("session_user", context=True)(lambda context: context.settings.session_user)
-implements("current_database", context=True)(lambda context: context.session.database)
-implements("pg_backend_pid", context=True)(lambda context: context.session.process_id)
-implements("system_user", context=True)(lambda context: context.session.origin.system_user)
-implements("inet_client_addr", context=True)(lambda context: client_address(context.session.origin.host))
-implements("inet_client_port", context=True)(lambda context: context.session.origin.port or None)
-implements("inet_server_addr", context=True)(lambda context: client_address(_server(context)[0]))
-implements("inet_server_port", context=True)(lambda context: _server(context)[1])
-implements("current_query", context=True)(lambda context: context.session.query)
+_fact("current_user", lambda context: context.settings.user)
+_fact("session_user", lambda context: context.settings.session_user)
+_fact("current_database", lambda context: context.session.database)
+_fact("pg_backend_pid", lambda context: context.session.process_id)
+_fact("system_user", lambda context: context.session.origin.system_user)
+_fact("inet_client_addr", lambda context: client_address(context.session.origin.host))
+_fact("inet_client_port", lambda context: context.session.origin.port or None)
+_fact("inet_server_addr", lambda context: client_address(_server(context)[0]))
+_fact("inet_server_port", lambda context: _server(context)[1])
+_fact("current_query", lambda context: context.session.query)
 
 
 def _server(context: EvalContext) -> tuple[str | None, int | None]:
@@ -116,7 +115,7 @@ def current_schema(context: EvalContext) -> str | None:
 
 
 @implements("current_schemas", context=True)
-def current_schemas(context: EvalContext, implicit: bool) -> Any:
+def current_schemas(context: EvalContext, implicit: bool) -> Array:
     """The schemas searched, with pg_catalog when `implicit`."""
     return Array(context.catalog.current_schemas(implicit))
 
@@ -125,7 +124,7 @@ def current_schemas(context: EvalContext, implicit: bool) -> Any:
 def pg_my_temp_schema(context: EvalContext) -> int:
     """The session's temporary schema; 0 while it has none."""
     own = context.session.process_id
-    return next((int(s.id) for s in context.catalog.snapshot.schemas() if s.temporary_session == own), 0)
+    return next((s.id for s in context.catalog.snapshot.schemas() if s.temporary_session == own), 0)
 
 
 @implements("pg_is_other_temp_schema", context=True)
@@ -138,7 +137,7 @@ def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
 _SIGNAL_BACKEND = 4200
 
 
-def _check_interrupts(session: Any, other: tuple[str, int] | None, verb: str, what: str) -> None:
+def _check_interrupts(session: FunctionHost, other: tuple[str, int] | None, verb: str, what: str) -> None:
     """Raises: 42501 unless the user may end what another session does, as `Backends.identify` gives it."""
     access = session.access
     if other is None or access is None:
@@ -197,7 +196,7 @@ def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others:
 @implements("pg_postmaster_start_time", "pg_conf_load_time", context=True)
 def pg_postmaster_start_time(context: EvalContext) -> int:
     """The time at which this node started."""
-    return int(context.session.instance.started_us) - UNIX_EPOCH_TO_2000_US
+    return context.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
 
 # ---------------------------------------------------------------- LISTEN and NOTIFY
@@ -219,7 +218,7 @@ def pg_listening_channels(context: EvalContext) -> tuple[str, ...]:
 @implements("pg_notification_queue_usage", context=True)
 def pg_notification_queue_usage(context: EvalContext) -> float:
     """The fill level of the fullest inbox, from 0 to 1."""
-    return float(wait_here(context.session.backends.inbox_usage()))
+    return wait_here(context.session.backends.inbox_usage())
 
 
 @implements("pg_last_xact_replay_timestamp", context=True)
@@ -232,6 +231,6 @@ def last_replayed(context: EvalContext) -> int | None:
 # ---------------------------------------------------------------- what is constant here
 
 implements("pg_jit_available")(lambda: False)
-implements("pg_is_in_recovery", context=True)(lambda context: bool(context.session.instance.is_stale))
-implements("pg_trigger_depth", context=True)(lambda context: context.session.routines.trigger_depth)
+_fact("pg_is_in_recovery", lambda context: context.session.instance.is_stale)
+_fact("pg_trigger_depth", lambda context: context.session.routines.trigger_depth)
 implements("pg_tablespace_location")(lambda oid: "")

@@ -34,7 +34,7 @@ def current_transaction(context: EvalContext) -> int:
     if session.numbered_us != context.transaction_us:
         session.number = transaction_number(session.unique_us(), session.process_id)
         session.numbered_us = context.transaction_us
-    return int(session.number)
+    return session.number
 
 
 @implements("pg_current_xact_id_if_assigned", context=True)

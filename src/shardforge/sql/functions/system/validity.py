@@ -29,13 +29,13 @@ def is_bad_input(error: QueryError) -> bool:
 @implements("pg_input_is_valid", context=True)
 def pg_input_is_valid(context: EvalContext, text: str, type_name: str) -> bool:
     """Whether a text is a value of the type."""
-    return context.catalog.named_types.find(type_name).refusal(context, text) is None
+    return context.catalog.named_type(type_name).refusal(context, text) is None
 
 
 @implements("pg_input_error_info", context=True)
 def pg_input_error_info(context: EvalContext, text: str, type_name: str) -> Record:
     """The error that reading the text would raise; all fields are NULL if there is none."""
-    error = context.catalog.named_types.find(type_name).refusal(context, text)
+    error = context.catalog.named_type(type_name).refusal(context, text)
     fields = (None,) * 4 if error is None else (error.message, error.detail or None, error.hint or None, error.sqlstate)
     return Record(fields, (oids.TEXT,) * 4, _ERROR_FIELDS)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import ROWS, yield_point
@@ -54,7 +54,7 @@ def configuration(context: EvalContext, oid: int) -> Configuration:
     """The configuration with an oid. Raises: XX000."""
     if oid in _CONFIGURATIONS:
         return _built_in(oid)
-    found: Configuration | None = context.catalog.search_configuration(oid)
+    found = context.catalog.search_configuration(oid)
     if found is None:
         raise QueryError(f"cache lookup failed for text search configuration {oid}", "XX000")
     return found
@@ -64,7 +64,7 @@ def dictionary_of(context: EvalContext, oid: int) -> Dictionary:
     """The dictionary with an oid. Raises: XX000."""
     if oid in _DICTIONARIES:
         return dictionary(definition_of(name_of(oid)))
-    found: Dictionary | None = context.catalog.search_dictionary(oid)
+    found = context.catalog.search_dictionary(oid)
     if found is None:
         raise QueryError(f"cache lookup failed for text search dictionary {oid}", "XX000")
     return found
@@ -74,17 +74,15 @@ def mappings(context: EvalContext, oid: int) -> Mapping[int, tuple[int, ...]]:
     """The oids of the dictionaries of each kind of tokens."""
     if oid in _CONFIGURATIONS:
         return {kind: (used,) for kind, used in mappings_of(name_of(oid))}
-    found: Mapping[int, tuple[int, ...]] = context.catalog.search_mappings(oid)
-    return found
+    return context.catalog.search_mappings(oid)
 
 
 def current(context: EvalContext) -> int:
     """The oid of the session's default_text_search_config. Raises: 42704."""
-    settings: Any = context.settings
-    name: str = settings.get("default_text_search_config")
+    name = context.settings.show("default_text_search_config")
     if name.removeprefix("pg_catalog.") in CONFIGURATIONS and name.startswith("pg_catalog."):
         return configuration_named(name)
-    return int(context.catalog.regconfig_in(name))
+    return context.catalog.regconfig_in(name)
 
 
 def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:

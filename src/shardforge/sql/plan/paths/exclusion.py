@@ -29,7 +29,6 @@ from shardforge.sql.catalog.partitioning import (
 )
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.paths.terms import column_terms
-from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.collation.orders import recorded, without_digest
 from shardforge.sql.types.values import Array
 
@@ -60,7 +59,7 @@ def ranges_of(catalog: CatalogSnapshot, table: Table) -> tuple[tree.Within, ...]
 def _ranges(
     checks: tuple[Check, ...], columns: tuple[Column, ...], order: str | None, place: _Same
 ) -> tuple[tree.Within, ...]:
-    environment = BindEnvironment(catalog=place.catalog, search_path=("public",), settings=STORED_TEXT)
+    environment = BindEnvironment(catalog=place.catalog, search_path=("public",))
     bound = [bind_table_expression(check.expression, place.table, environment) for check in checks]
     return tuple(_found(place.table, [part for condition in bound for part in walk.conjuncts(condition)]))
 

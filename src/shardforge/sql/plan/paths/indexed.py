@@ -16,7 +16,6 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.plan.comparisons import EQUAL, strategy_of
 from shardforge.sql.plan.logical import substitute
-from shardforge.sql.types.base import STORED_TEXT
 
 _Shape = tuple[tuple[int, str, int, int, str], ...]
 _OF_ANOTHER_TABLE = -1_000_000
@@ -41,7 +40,7 @@ class _Table:
 @lru_cache(maxsize=1024)
 def _bound(text: str, shape: _Shape, order: str | None, known: _Table) -> Expression | None:
     catalog: Any = None
-    environment = BindEnvironment(catalog=catalog, search_path=(), settings=STORED_TEXT)
+    environment = BindEnvironment(catalog=catalog, search_path=())
     try:
         return bind_table_expression(text, known.table, environment)
     except DatabaseError:  # it needs the catalog: queries do not find such an index

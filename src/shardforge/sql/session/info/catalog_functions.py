@@ -1,8 +1,7 @@
 """The catalog's answers to SQL functions: names and oids, visibility, definitions, descriptions, sequences.
 
-`CatalogFunctions` is `EvalContext.catalog`: one session's view of one snapshot. Its methods have the names that
-`sql.functions.system.catalog_info` calls; None is NULL. Source: PostgreSQL 15,
-src/backend/utils/adt/{regproc,ruleutils}.c.
+`CatalogFunctions` is `EvalContext.catalog`: one session's view of one snapshot. `sql.functions.host.CatalogAnswers`
+declares what functions ask of it; None is NULL. Source: PostgreSQL 15, src/backend/utils/adt/{regproc,ruleutils}.c.
 """
 
 from __future__ import annotations
@@ -14,14 +13,15 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
-from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.dml.view_columns import writable_events
+from shardforge.sql.bind.environment import BindEnvironment, BindSettings
 from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal, split_name
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import (
     DOMAIN_OIDS,
     Enum,
     EnumLabel,
+    Index,
     Routine,
     Table,
     View,
@@ -42,7 +42,7 @@ from shardforge.sql.ddl.routines.bodies import statements_of
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
-from shardforge.sql.session.info.named_types import NamedTypes
+from shardforge.sql.session.info.named_types import NamedType, NamedTypes
 from shardforge.sql.session.info.object_descriptions import describe_object
 from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
 from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
@@ -64,7 +64,6 @@ from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.stored.triggers import trigger_text
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.integers import regprocedure_text, written_oid
 from shardforge.sql.types.registry import (
     UNNAMED,
@@ -82,14 +81,14 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         self,
         snapshot: CatalogSnapshot,
         search_path: Sequence[str],
-        settings: TypeSettings,
+        settings: BindSettings,
         sequences: tuple[SequenceStore, SequenceState] | None = None,
     ) -> None:
         super().__init__(snapshot, search_path)
         self.access: Access | None = None
         """The limits of the current user; None: there are none."""
         self._reader = Reader(snapshot, search_path, settings)
-        self.named_types = NamedTypes(snapshot, search_path, settings)
+        self._named_types = NamedTypes(snapshot, search_path, settings)
         self._definitions = Definitions(self._reader)
         self._labels: dict[int, dict[float, str]] = {}
         """The labels of the enums met so far, by value."""
@@ -134,6 +133,10 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     def format_type(self, oid: int, typmod: int | None) -> str:
         """The type's SQL name with its modifier, names of enums and row types among them; ??? for no type."""
         return self._reader.type_name(oid, typmod)
+
+    def named_type(self, name: str) -> NamedType:
+        """The type that SQL's name for it means, with the rules of its domains. Raises: 42601, 42704, 3F000."""
+        return self._named_types.find(name)
 
     # ---- enums -----------------------------------------------------------------------------------
 
@@ -292,10 +295,6 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """Stored text as people read it."""
         return self._reader.visible(text)
 
-    def quoted(self, name: str) -> str:
-        """A name as SQL."""
-        return quote_identifier(name)
-
     def functiondef(self, proc: pgdata.ProcRow) -> tuple[str, str]:
         """CREATE OR REPLACE up to the parameters, and what follows the result type."""
         known = self.snapshot.routines.get(proc.oid)
@@ -342,7 +341,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
                     return other is known
         return False
 
-    def get_triggerdef(self, oid: int, pretty: bool) -> str | None:
+    def get_triggerdef(self, oid: int, pretty: bool = False) -> str | None:
         """CREATE TRIGGER; NULL for no trigger."""
         found = self.snapshot.parts.triggers.get(oid)
         if found is None:
@@ -359,7 +358,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             trigger = replace(trigger, condition=pretty_text(self._reader, table, trigger.condition, of_trigger=True))
         return self.visible(trigger_text(table, trigger, on, function, referenced))
 
-    def get_ruledef(self, oid: int, pretty: bool) -> str | None:
+    def get_ruledef(self, oid: int, pretty: bool = False) -> str | None:
         """A rule as a statement."""
         for relation, rule in ruled(self.snapshot):
             if rule.oid == oid:
@@ -393,7 +392,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     # ---- definitions -----------------------------------------------------------------------------
 
-    def get_expr(self, text: str, relation: int, pretty: bool) -> str | None:
+    def get_expr(self, text: str, relation: int, pretty: bool = False) -> str | None:
         """A stored expression (adbin, conbin, indexprs, indpred) as people read it."""
         found = self.snapshot.relation_by_id(relation)
         if isinstance(found, IndexRelation):
@@ -438,15 +437,20 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         names = [own.name for own in found.columns if own.id == column] if column else None
         return "".join(sorted(writable_events(self.snapshot, found, names, triggers=include_triggers)))
 
-    def get_constraintdef(self, oid: int, pretty: bool) -> str | None:
+    def get_constraintdef(self, oid: int, pretty: bool = False) -> str | None:
         """A constraint's clause."""
         return self._definitions.constraint(oid, pretty=pretty)
 
     def get_statisticsdef(self, oid: int) -> tuple[str, str, list[str]] | None:
-        """See `Definitions.statistics`."""
+        """Extended statistics as a statement, what they cover, and the expressions among that."""
         return self._definitions.statistics(oid)
 
-    def get_indexdef(self, oid: int, column: int, pretty: bool) -> str | None:
+    def index_by_id(self, oid: int) -> Index | None:
+        """The index with this oid; None for any other oid."""
+        found = self.snapshot.relation_by_id(oid)
+        return found.index if isinstance(found, IndexRelation) else None
+
+    def get_indexdef(self, oid: int, column: int = 0, pretty: bool = False) -> str | None:
         """CREATE INDEX of an index, or one of its columns (from 1)."""
         found = self.snapshot.relation_by_id(oid)
         if not isinstance(found, IndexRelation):
@@ -462,7 +466,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             return quote_identifier(names[index.include[extra]])
         return ""
 
-    def get_viewdef(self, oid: int, pretty: bool, width: int = 0) -> str | None:
+    def get_viewdef(self, oid: int, pretty: bool = False, width: int = 0) -> str | None:
         """A view's query."""
         found = self.snapshot.relation_by_id(oid)
         if isinstance(found, View) or (isinstance(found, Table) and found.query is not None):
@@ -484,7 +488,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     # ---- descriptions ----------------------------------------------------------------------------
 
-    def obj_description(self, oid: int, catalog: str | None) -> str | None:
+    def obj_description(self, oid: int, catalog: str | None = None) -> str | None:
         """The comment of an object; `catalog`: where it is a row, None for anywhere."""
         return comment_on(self.snapshot, oid, catalog)
 

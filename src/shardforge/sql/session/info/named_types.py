@@ -10,6 +10,7 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_typmod
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import in_domains
@@ -22,7 +23,6 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.system.validity import BROKEN_DOMAIN, is_bad_input
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.routines.conversion import Given
-from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import input_function
 
 KEPT_MAX: Final = 64
@@ -65,7 +65,7 @@ class NamedType:
 class NamedTypes:
     """The types of one snapshot under one search path. They are kept, because a query asks once for each row."""
 
-    def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str], settings: TypeSettings) -> None:
+    def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str], settings: BindSettings) -> None:
         self._snapshot = snapshot
         self._search_path = search_path
         self._settings = settings

@@ -131,7 +131,7 @@ class Parameterization:
         # ON CONFLICT keeps parameters where no walk finds them.
         if bound is None or environment.parameter_domains or walk.has(bound, tree.Insert):
             return None
-        prepared = planned(self.statement, counted_from_end(bound, len(types)), environment)
+        prepared = planned(self.statement, counted_from_end(bound, len(types)), environment, self.settings)
         if prepared.executable is None or prepared.executable.plan.failure is not None:
             return None
         return Form((), self.catalog.dependencies), TemplatePlan(prepared, ())
@@ -214,7 +214,7 @@ class Parameterization:
         if general is None:
             return None
         try:
-            prepared = planned(Statement(without_tree, ""), general, environment)
+            prepared = planned(Statement(without_tree, ""), general, environment, self.settings)
             functions = tuple([compile_expression(expression, {}) for expression in derived])
         except DatabaseError:
             return None

@@ -86,19 +86,20 @@ def prepare_statement(
     if ruled is not None:
         if statement.marked is not None:  # rules rewrite the parser's own nodes
             statement = replace(statement, node=parse(statement.text)[0].node, marked=None)
-        return _rewritten(statement, ruled, environment, declared, inside)
-    return planned(statement, bind_statement(statement.node, environment), environment, declared)
+        return _rewritten(statement, ruled, environment, settings, declared, inside)
+    return planned(statement, bind_statement(statement.node, environment), environment, settings, declared)
 
 
 def _rewritten(
     statement: Statement,
     ruled: Ruled,
     environment: BindEnvironment,
+    settings: Settings,
     declared: tuple[int, ...],
     inside: frozenset[tuple[int, str]],
 ) -> Prepared:
     """Prepare a statement that rules replace with others."""
-    catalog, settings = _recording(environment), environment.settings
+    catalog = _recording(environment)
 
     def make(node: dict[str, Any], types: Sequence[int], inside: frozenset[tuple[int, str]]) -> Prepared:
         return prepare_statement(
@@ -131,10 +132,11 @@ def planned(
     statement: Statement,
     bound: BoundStatement,
     environment: BindEnvironment,
+    settings: Settings,
     declared_types: tuple[int, ...] = (),
 ) -> Prepared:
     """Plan and compile a bound statement."""
-    catalog, settings = _recording(environment), environment.settings
+    catalog = _recording(environment)
     plan_ = plan(bound, catalog, replica=settings.replica, off=settings.planner_off)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
     executable = Executable(plan_, packed=environment.variables is None, fast_paths=settings.fast_paths)

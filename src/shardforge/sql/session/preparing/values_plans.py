@@ -51,9 +51,9 @@ def prepare(
     noted = environment.cell_readers or []
     constants = tuple([None if found is None else found[1] for found in noted])
     if None in noted:  # some rows were bound one by one, and are a part of the plan
-        return replace(planned(statement, bound, environment), constants=constants)
+        return replace(planned(statement, bound, environment, settings), constants=constants)
     places = {found.location: place for place, found in enumerate(marked.lists.values())}
-    made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment)
-    made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in noted])
+    made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment, settings)
+    made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in filter(None, noted)])
     session.instance.plans.plans.put(shared, made)
     return made.for_statement(Statement(made.node, statement.text), constants)

@@ -43,7 +43,7 @@ BoundNode = tuple[Node, BindEnvironment]
 def _environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
     """An environment in which a definition is bound to be printed. `search_path`: its own, if it has one."""
     path = search_path or reader.search_path
-    return BindEnvironment(reader.catalog, path, reader.settings, names=NameUses(), meanings=Meanings())
+    return BindEnvironment(reader.catalog, path, reader.settings, meanings=Meanings()).for_definition(NameUses())
 
 
 def _bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:

@@ -10,9 +10,9 @@ from typing import Any, Final, NoReturn
 
 from shardforge.scheduler.yielding import DeclinedError
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.types.base import STORED_TEXT
 
 
 class _StandIn:
@@ -28,7 +28,7 @@ class RoutedCatalog(_StandIn):
     """The labels of enums and the fields of row types, which are the same for every session."""
 
     def __init__(self, snapshot: CatalogSnapshot) -> None:
-        functions = CatalogFunctions(snapshot, (), STORED_TEXT)
+        functions = CatalogFunctions(snapshot, (), SESSIONLESS)
         self.enum_in, self.enum_out, self.enum_values = functions.enum_in, functions.enum_out, functions.enum_values
         self.row_fields, self.declared_types = functions.row_fields, functions.declared_types
 

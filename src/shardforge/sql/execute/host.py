@@ -1,0 +1,76 @@
+"""What the executor asks of its session: the interface of `ExecContext.session`.
+
+Each protocol names only what the executor uses. Its docstring names the implementation, which documents each call.
+This module is not compiled. So compiled code takes any object for these types, and a stand-in passes.
+"""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, Protocol
+
+from shardforge.scheduler.budget import Budget
+from shardforge.sql.catalog.descriptors import Trigger
+from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.sequences import SequenceState
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.execute.vector_search import VectorSearch
+from shardforge.storage.spill import SpillSpace
+from shardforge.telemetry.usage import Usage
+
+if TYPE_CHECKING:
+    from shardforge.sql.execute.dml.triggers import Event
+
+
+class ExecHost(Protocol):
+    """A session, as the executor sees it (`Session`)."""
+
+    overlay: CatalogSnapshot | None
+    sequences: SequenceState
+
+    @property
+    def routines(self) -> TriggerCalls: ...
+    @property
+    def savepoints(self) -> Savepoints: ...
+    @property
+    def advisory(self) -> AdvisoryJournal: ...
+    @property
+    def instance(self) -> Instance: ...
+    def virtual_context(self) -> VirtualContext: ...
+
+
+class TriggerCalls(Protocol):
+    """Runs the conditions and the functions of triggers (`Routines`)."""
+
+    async def applies(self, trigger: Trigger, event: Event) -> bool: ...
+    async def fire(self, trigger: Trigger, event: Event) -> Any: ...
+    def in_key_action(self, owner: int) -> AbstractContextManager[None]: ...
+
+
+class Savepoints(Protocol):
+    """The transaction's savepoints. A statement that begins again undoes its last attempt by one."""
+
+    def begin(self, name: str) -> None: ...
+    def release(self, name: str) -> None: ...
+    async def undo_keeping_locks(self, name: str) -> None: ...
+
+
+class AdvisoryJournal(Protocol):
+    """The advisory locks that were taken, in order, so that a failed attempt can give back its own (`SessionLocks`)."""
+
+    journal: list[tuple[bytes, bool, int]]
+
+    def take_back(self, first: int, last: int) -> None: ...
+
+
+class Instance(Protocol):
+    """What the sessions of one process share."""
+
+    catalog: CatalogStore
+    budget: Budget
+    spill: SpillSpace
+    usage: Usage
+
+    @property
+    def vectors(self) -> VectorSearch | None: ...
