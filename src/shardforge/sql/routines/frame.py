@@ -51,8 +51,9 @@ class Compiled:
     changes_current: bool = False
     """Whether it says WHERE CURRENT OF, so that its cursors have to know the keys of their rows."""
     preferred: str = ""
+    """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
     collation: str = ""
-    """See `bind.environment.Variables`."""
+    """The collation of the text variables; "" for the default one."""
     returns: list[Return] = field(default_factory=list)
     """Every RETURN of a body in PL/pgSQL."""
     shadowing: list[str] = field(default_factory=list)

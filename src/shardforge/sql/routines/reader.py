@@ -60,7 +60,7 @@ class Reader:
         self.fragments: list[Fragment] = []
         """All SQL that was met, for whoever wants to check it."""
         self.shadowing: list[str] = []
-        """See `Compiled`."""
+        """The variables that are declared with a name that is in use around them."""
         self._type_of = type_of
         self._tokens = Pile(scan(text))
         self.at = 0

@@ -113,7 +113,7 @@ class Meaning:
         """The records that were asked for their fields: what is bound holds as long as they keep them."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
-        """See `bind.environment.Variables`."""
+        """The variable, or the field of one, that a dotted name means. Raises: 42703 for a field that is missing."""
         found = self._names.find(names)
         if found is None:
             return None
@@ -135,12 +135,12 @@ class Meaning:
         return expression
 
     def relation(self, name: str, catalog: CatalogSnapshot) -> tuple[int, Fields] | None:
-        """See `bind.environment.Variables`."""
+        """The slot that holds the rows of a transition table, and the fields of those rows."""
         found = self._names.all_relations().get(name)
         return None if found is None else (found[0], row_fields(catalog, found[1]) or ())
 
     def fields(self, index: int, catalog: CatalogSnapshot) -> Fields | None:
-        """See `bind.environment.Variables`."""
+        """The fields of the variable in a slot: those of its row type, or those that a record has now."""
         variable = self._variables[index]
         if variable.type != oids.RECORD:
             return row_fields(catalog, variable.type)

@@ -63,5 +63,5 @@ class _Filtered(RangeItem):
         self._conditions = conditions
 
     def build(self) -> Relation:
-        """See `RangeItem`."""
+        """The rows of the item that pass the views' conditions."""
         return shown_rows(self._item.build(), self._conditions)

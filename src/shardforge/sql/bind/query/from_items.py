@@ -138,11 +138,11 @@ class TableItem(RangeItem):
         ]
 
     def presence(self) -> RangeColumn:
-        """See `RangeItem`."""
+        """The row key, which every stored row has."""
         return self.key_column()
 
     def as_stored(self) -> Sequence[RangeColumn]:
-        """See `RangeItem`. A virtual column is not computed for this."""
+        """The columns as the row stores them. A virtual column is not computed for this."""
         return [self.system_column(c.name, c.attnum, c.type) if c.attnum in self._virtual else c for c in self.columns]
 
     def build(self) -> Relation:
@@ -176,7 +176,7 @@ class VirtualItem(RangeItem):
         self.columns = [RangeColumn(c.name, c.type_oid, c.typmod, self, virtual.id, c.id) for c in virtual.columns]
 
     def presence(self) -> RangeColumn:
-        """See `RangeItem`."""
+        """The column tableoid, since these rows have no key."""
         return self.system_column("tableoid", -6, oids.OID)
 
     def build(self) -> Relation:
