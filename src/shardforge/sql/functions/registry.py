@@ -26,7 +26,6 @@ from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.types import registry as types
 
 Function: TypeAlias = Callable[..., Any]
-Factory: TypeAlias = Callable[[tuple[int, ...], int], Function]
 F = TypeVar("F", bound=Callable[..., Any])
 
 

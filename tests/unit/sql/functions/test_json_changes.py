@@ -61,11 +61,11 @@ def test_subscript_assignment_refuses(before: str | None, keys: list[str | None]
     assert refused.value.sqlstate == sqlstate
 
 
-def test_subscripts_read_keys_and_positions() -> None:
+def test_paths_read_keys_and_positions() -> None:
     value = parse_jsonb('{"a": [1, 2]}')
-    assert binary.jsonb_subscript(value, ["a", "1"]) == Jsonb(Decimal(2))
-    assert binary.jsonb_subscript(value, ["a", "x"]) is None
-    assert binary.jsonb_subscript(None, ["a"]) is None
+    assert binary.extract_path(value, Array(["a", "1"])) == Jsonb(Decimal(2))
+    assert binary.extract_path(value, Array(["a", "x"])) is None
+    assert binary.extract_path(value, Array(["a", None])) is None
 
 
 def aggregated(name: str, arg_types: tuple[int, ...], rows: list[tuple[Any, ...]]) -> Any:

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.expressions.casts import (
-    EXPLICIT,
     array_over,
+    cast_explicitly,
     choose_common_type,
     coerce_to_common,
-    coerce_to_target,
     type_name,
 )
 from shardforge.sql.bind.expressions.coercion import element_of, is_sub_array
@@ -44,7 +43,7 @@ def bind_array(scope: Scope, node: Node, target: int, typmod: int) -> Expression
     if target:
         array_type, element = target, target if nested else element_of(target)
         return ArrayExpr(
-            tuple(_explicit(scope, e, element, typmod, at) for e, at in zip(elements, locations, strict=True)),
+            tuple(cast_explicitly(scope, e, element, typmod, at) for e, at in zip(elements, locations, strict=True)),
             array_type,
             nested,
         )
@@ -71,17 +70,6 @@ def bind_array(scope: Scope, node: Node, target: int, typmod: int) -> Expression
         array_type,
         nested,
     )
-
-
-def _explicit(scope: Scope, element: Expression, target: int, typmod: int, location: int | None) -> Expression:
-    made = coerce_to_target(scope, element, target, typmod, EXPLICIT, location)
-    if made is None:
-        raise scope.shared.error(
-            f"cannot cast type {type_name(scope, element.type)} to {type_name(scope, target)}",
-            "42846",
-            location,
-        )
-    return made
 
 
 @binds("RowExpr")

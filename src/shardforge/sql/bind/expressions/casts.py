@@ -406,6 +406,15 @@ def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coe
     return Call(row.oid, args, row.prorettype, -1, False, row.provolatile, row.proisstrict, row.proname)
 
 
+def cast_explicitly(scope: Scope, value: Expression, target: int, typmod: int, location: int | None) -> Expression:
+    """The value as CAST converts it. Raises: 42846 if there is no such cast."""
+    made = coerce_to_target(scope, value, target, typmod, EXPLICIT, location)
+    if made is None:
+        message = f"cannot cast type {type_name(scope, value.type)} to {type_name(scope, target)}"
+        raise scope.shared.error(message, "42846", location)
+    return made
+
+
 def coerce_to_target(
     scope: Scope,
     expression: Expression,

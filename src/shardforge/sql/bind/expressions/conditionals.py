@@ -21,8 +21,6 @@ from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.types import oids
 
-SRF_HINT = "You might be able to move the set-returning function into a LATERAL FROM item."
-
 
 def _forbidding_sets(scope: Scope, construct: str) -> str:
     before, scope.srf_forbidden = scope.srf_forbidden, construct

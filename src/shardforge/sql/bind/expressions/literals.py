@@ -11,7 +11,7 @@ from shardforge.sql.bind.expressions.arrays import bind_array
 from shardforge.sql.bind.expressions.casts import (
     EXPLICIT,
     call_function,
-    coerce_to_target,
+    cast_explicitly,
     coerce_typmod,
     resolve_unknown,
     type_name,
@@ -103,13 +103,7 @@ def _bind_cast(scope: Scope, node: Node) -> Expression:
     stored = _stored_enum(scope, node["typeName"], expression, target)
     if stored is not None:
         return stored
-    made = coerce_to_target(scope, expression, target, typmod, EXPLICIT, location)
-    if made is None:
-        raise scope.shared.error(
-            f"cannot cast type {type_name(scope, expression.type)} to {type_name(scope, target)}",
-            "42846",
-            location,
-        )
+    made = cast_explicitly(scope, expression, target, typmod, location)
     if typmod < 0 and made.typmod >= 0 and not isinstance(made, Const):
         made = Relabel(made, made.type)  # as `price::numeric`: its values may have other scales
     return in_domains(scope.shared, made, domain)

@@ -10,6 +10,7 @@ import operator
 from collections.abc import Callable
 from typing import Any
 
+from shardforge.sql.functions.comparison import three_way
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
 from shardforge.sql.functions.registry import implements
@@ -26,11 +27,6 @@ from shardforge.sql.types.datetime.calendar import (
 from shardforge.sql.types.datetime.text import timetz_sort_key
 from shardforge.sql.types.values import TimeTz
 
-
-def _three_way(a: Any, b: Any) -> int:
-    return bool(a > b) - bool(a < b)
-
-
 _OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "eq": operator.eq,
     "ne": operator.ne,
@@ -38,7 +34,7 @@ _OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "le": operator.le,
     "gt": operator.gt,
     "ge": operator.ge,
-    "cmp": _three_way,
+    "cmp": three_way,
 }
 
 for _name, _operator in _OPERATORS.items():

@@ -102,11 +102,6 @@ def _path(value: Jsonb, path: Sequence[str | None]) -> Jsonb | None:
     return value
 
 
-def jsonb_subscript(value: Jsonb | None, keys: Sequence[str | None]) -> Jsonb | None:
-    """value[key]...: NULL when anything on the way is missing or NULL."""
-    return None if value is None else _path(value, keys)
-
-
 implements("jsonb_object_field")(Jsonb.member)
 implements("jsonb_object_field_text")(Jsonb.member_text)
 

@@ -199,7 +199,7 @@ def _field_builders(names: tuple[str, ...], field_types: tuple[int, ...]) -> lis
 # Functions of one value -----------------------------------------------------------------------------
 
 
-@implements("to_json", context=True, typed=True)
+@implements("to_json", "array_to_json", context=True, typed=True)
 def to_json(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
     """Convert any value to json."""
     write = json_writer(arg_types[0])
@@ -223,13 +223,6 @@ def row_to_json(ctx: EvalContext, value: Any) -> str:
 def row_to_json_pretty(ctx: EvalContext, value: Any, pretty: bool) -> str:
     """A row as a json object, perhaps a field per line."""
     return _record_text(ctx.settings, value, ",\n " if pretty else ",")
-
-
-@implements("array_to_json", context=True, typed=True)
-def array_to_json(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., str]:
-    """An array as json."""
-    write = json_writer(arg_types[0])
-    return lambda ctx, value: write(ctx.settings, value)
 
 
 @implements("array_to_json_pretty", context=True, typed=True)

@@ -18,8 +18,6 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, overflow, subtract, underflow
 from shardforge.sql.types.floats import single
 
-_SINGLE_MAX = 3.4028234663852886e38
-
 
 def out_of_domain() -> QueryError:
     """22003: the function has no value there."""

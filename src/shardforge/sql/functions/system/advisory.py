@@ -51,14 +51,8 @@ def _register(name: str, function: Callable[..., object]) -> None:
 
 for _shared, _mode in ((False, ""), (True, "_shared")):
     for _transactional, _level in ((False, ""), (True, "xact_")):
-        _register(
-            f"pg_advisory_{_level}lock{_mode}",
-            _lock(shared=_shared, transactional=_transactional),
-        )
-        _register(
-            f"pg_try_advisory_{_level}lock{_mode}",
-            _try_lock(shared=_shared, transactional=_transactional),
-        )
+        _register(f"pg_advisory_{_level}lock{_mode}", _lock(shared=_shared, transactional=_transactional))
+        _register(f"pg_try_advisory_{_level}lock{_mode}", _try_lock(shared=_shared, transactional=_transactional))
     _register(f"pg_advisory_unlock{_mode}", _unlock(shared=_shared))
 
 
