@@ -42,7 +42,7 @@ COMPILED: Final = {
         "backend connection conversation extended flow frontend output row_writer rows simple statement_timer"
     ),
     "shard.calls": "replies verdicts",
-    "shard.client": "client router",
+    "shard.client": "client door router",
     "shard.host": "lease",
     "shard.leader": (
         "allocation commits endings garbage inbox leader local locking lone_changes reads receipts request_rate "

@@ -106,7 +106,9 @@ def whole(members: Sequence[Member]) -> bool:
     """Whether each node votes in every shard."""
     hosts = [member.node.host for member in members]
     return all(
-        host is not None and host.replicas and all(len(one.members.voters) == len(members) for one in host.replicas)
+        host is not None
+        and host.replicas
+        and all(len(one.group.members.voters) == len(members) for one in host.replicas)
         for host in hosts
     )
 
@@ -115,7 +117,9 @@ def measure(
     members: Sequence[Member], workload: str, at: str, options: argparse.Namespace
 ) -> list[tuple[float, float]]:
     """Microseconds of each node's thread for a transaction, in the round in which all together took least."""
-    leaders = [one for one in members if one.node.host and any(r.id and r.is_leader for r in one.node.host.replicas)]
+    leaders = [
+        one for one in members if one.node.host and any(r.id and r.group.is_leader for r in one.node.host.replicas)
+    ]
     used = leaders if at == "leader" or len(members) == 1 else [one for one in members if one not in leaders]
     each = options.clients // len(used)
     count = options.count // options.clients

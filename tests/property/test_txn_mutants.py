@@ -96,7 +96,7 @@ class Deposing(Exploration):
         if not replica.led_term:
             return
         replica._end_serving()
-        replica._node.raft.become_follower(replica.term + 1, 0)
+        replica._node.raft.become_follower(replica.group.term + 1, 0)
         replica._node.campaign()
         replica._wake_pump()
 

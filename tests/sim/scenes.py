@@ -173,7 +173,7 @@ class Cluster:
 
         def arrived() -> bool:
             if (leader := self.leader_of(shard)) not in (0, node):
-                self[leader].host.find(shard).hand_over(node)
+                self[leader].host.find(shard).group.hand_over(node)
             return leader == node
 
         await until(arrived)

@@ -96,7 +96,7 @@ def copy(cluster: Cluster) -> asyncio.Task[str]:
 
 def stored(cluster: Cluster, kinds: bytes) -> int:
     """How many pairs of some kinds the follower has in the data shards."""
-    engines = [replica.engine for replica in cluster[FOLLOWER].host.replicas if replica.id]
+    engines = [replica.machine.engine for replica in cluster[FOLLOWER].host.replicas if replica.id]
     return sum(len(list(engine.keys(bytes([kind]), bytes([kind + 1])))) for engine in engines for kind in kinds)
 
 
@@ -132,7 +132,7 @@ async def test_late_pieces_stay_out_of_the_files_of_the_next_attempt(cluster: Cl
     decision.release()
     assert await copying == f"COPY {ROWS}"
     await check_rows(cluster)
-    engines = [cluster[FOLLOWER].host.find(shard).engine for shard in (1, 2)]
+    engines = [cluster[FOLLOWER].host.find(shard).machine.engine for shard in (1, 2)]
     assert len({key[-8:] for engine in engines for key in engine.keys(b"v", b"w")}) == 2, "the INSERT and the COPY"
 
 

@@ -141,7 +141,9 @@ def test_old_segments_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
         for _ in range(4):
             await cluster.restart(1)
         await until(
-            lambda: timeline_in(cluster[1].host.meta.engine).segments == cluster[1].store.oracle.timeline.segments
+            lambda: (
+                timeline_in(cluster[1].host.meta.machine.engine).segments == cluster[1].store.oracle.timeline.segments
+            )
         )
         assert len(cluster[1].store.oracle.timeline.segments) == 2
 
@@ -193,7 +195,7 @@ def test_a_node_that_starts_with_a_wrong_clock_does_not_stay_the_controller() ->
 def test_the_only_voter_goes_by_the_other_node_s_time() -> None:
     async def scene(cluster: Cluster) -> None:
         rows = await Rows.make(cluster)
-        await until(lambda: cluster[1].host.meta.members.learners)
+        await until(lambda: cluster[1].host.meta.group.members.learners)
         await asyncio.sleep(2.5 * timekeeper.ROUND_SECONDS)
         jump(cluster, DAYS, 1)
         await rows.add()

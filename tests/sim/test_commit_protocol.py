@@ -56,7 +56,7 @@ async def _commit_if_unchanged(transaction: Transaction) -> None:
 
 
 async def _count_in_memory(leader: Leader, starts: list[int], lock_epoch: int) -> None:
-    leader.replica.ledger = leader.replica.ledger.joined(Ledger(missed=dict.fromkeys(starts, lock_epoch)))
+    leader.machine.ledger = leader.machine.ledger.joined(Ledger(missed=dict.fromkeys(starts, lock_epoch)))
 
 
 def _fork_without_records(files: MemoryFiles, division: Division, engine: MemoryEngine) -> Any:
@@ -92,7 +92,9 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "reads before the log is applied": (
         scenes.a_new_leader_has_yet_to_apply_a_commit,
         mutated(
-            Replica._role_changed, "self._changed()", "self.led_term = self.term * self.is_leader; self._changed()"
+            Replica._role_changed,
+            "self._changed()",
+            "self.led_term = self.group.term * self.group.is_leader; self._changed()",
         ),
         mutated(Raft.lease_until_us, " or not self.committed_in_term", ""),
         mutated(reclaim._take_office, "if await leader.ordered(", "if False and ("),
@@ -143,7 +145,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "absent rows are not checked": (
         scenes.two_insert_what_the_other_has_found_absent,
-        mutated(validation._key_changed, "return since <", "return leader.try_version(key, since)[1] and since <"),
+        mutated(validation._key_changed, "return since <", "return shard.try_version(key, since)[1] and since <"),
     ),
     "locked rows not checked": (
         scenes.a_child_loses_its_lock_on_a_parent_in_another_shard,
@@ -163,7 +165,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "locks checked too early": (
         scenes.a_lock_is_lost_while_the_leader_allocates_the_timestamp,
-        mutated(Decision._standing_commit, "self._check()", "pass", *WITHOUT_A_PREWRITE),
+        mutated(Decision._standing_commit, "self._check_still_valid()", "pass", *WITHOUT_A_PREWRITE),
     ),
     "lost locks taken again": (
         scenes.a_parent_gets_a_child_while_its_delete_has_no_lock,
@@ -178,7 +180,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "older locks accepted": (
         scenes.a_lost_lock_is_claimed_at_the_next_leader,
-        mutated(reclaim._take_office, "Miss(Timestamp(0), (), ())", "Miss(0, (), list(replica.ledger.missed))"),
+        mutated(reclaim._take_office, "Miss(Timestamp(0), (), ())", "Miss(0, (), list(replica.machine.ledger.missed))"),
     ),
     "reclaims are not logged": (
         scenes.a_lost_lock_is_claimed_at_the_next_leader,
@@ -226,7 +228,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "a dead process still heard": (
         scenes.a_commit_arrives_after_its_process_has_died,
-        mutated(Leaders._takes, "incarnation_of(call.txn) in self.oracle.members", "True"),
+        mutated(Leader._takes, "incarnation_of(call.txn) in self.oracle.members", "True"),
         mutated(Leader.stands, *NO_ROSTER),
     ),
     "waiting calls of the dead go on": (

@@ -33,7 +33,7 @@ def idle(cluster: Cluster) -> set[int]:
 
 
 def terms(cluster: Cluster) -> list[tuple[int, int, int]]:
-    return [(node.id, replica.id, replica.term) for node in cluster.nodes for replica in node.host.replicas]
+    return [(node.id, replica.id, replica.group.term) for node in cluster.nodes for replica in node.host.replicas]
 
 
 def play_cut(
@@ -43,7 +43,7 @@ def play_cut(
 
     async def scene(cluster: Cluster) -> None:
         voting = range(1, nodes - observers + 1)
-        await until(lambda: len(cluster[1].host.meta.members.voters) == len(voting))
+        await until(lambda: len(cluster[1].host.meta.group.members.voters) == len(voting))
         await cluster.lead(1, 2)
         await cluster.lead(2, 3)
         staying = [await cluster.session(node) for node in voting if node not in {*excluded, restart}]
@@ -117,7 +117,7 @@ def test_the_others_go_on_with_their_sessions(name: str) -> None:
 def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back() -> None:
     async def scene(cluster: Cluster) -> None:
         client = await cluster.session(2)
-        voters = [replica.members for replica in cluster[1].host.replicas]
+        voters = [replica.group.members for replica in cluster[1].host.replicas]
         cluster.cut(1, 2)
         assert await client.outcome("SELECT pg_sleep(10)") in ("57P01", "08006")
         began = now()
@@ -125,7 +125,7 @@ def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back() -> 
             await cluster[2].sessions.connected.serving()
         assert (refusal.value.sqlstate, now()) == ("57P03", began)
         await asyncio.sleep(2 * DOWN_AFTER_SECONDS)
-        assert [replica.members for replica in cluster[1].host.replicas] == voters
+        assert [replica.group.members for replica in cluster[1].host.replicas] == voters
         assert "the link between nodes 1 and 2 is cut" in [one["event"] for one in cluster[1].controller.events]
         cluster.heal()
         await until(lambda: not idle(cluster), 10)
@@ -136,7 +136,7 @@ def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back() -> 
 
 async def only_a_bridge_joins_two_pairs(cluster: Cluster) -> None:
     """Whichever pair serves, the other one has the majority of a shard."""
-    await until(lambda: len(cluster[1].host.meta.members.voters) == 5)
+    await until(lambda: len(cluster[1].host.meta.group.members.voters) == 5)
     cluster.world.cut.update(both((1, 4), (1, 5), (2, 4), (2, 5)))
     assert await judge_cut(cluster.world, cluster.nodes, range(1, 6)) == []
     assert idle(cluster) == {4, 5}

@@ -57,7 +57,7 @@ def pause_beside(
     pauses = []
 
     async def scene(five: Cluster) -> None:
-        await until(lambda: len(five[1].host.meta.members.voters) == 5)
+        await until(lambda: len(five[1].host.meta.group.members.voters) == 5)
         client, rows = await five.session(1), [five.ids_in(shard)[:5] for shard in shards]
         await client.run("CREATE TABLE t (id int PRIMARY KEY, n int)")
         await client.run(f"INSERT INTO t SELECT unnest(ARRAY{rows}), 0")

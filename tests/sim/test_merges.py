@@ -79,7 +79,7 @@ MUTANTS: dict[str, tuple[str, int, str, list[AbstractContextManager[Any]]]] = {
         "append",
         0,
         "an append of it is lost",
-        [mutated(ShardLeaders._page, "replica.sealed and ", ""), patch.dict(COMMANDS, {Seal: _applied})],
+        [mutated(ShardLeaders._page, "replica.machine.sealed and ", ""), patch.dict(COMMANDS, {Seal: _applied})],
     ),
     "a version less is copied": (
         "bank",

@@ -146,7 +146,7 @@ def test_a_minority_reads_the_past_and_writes_nothing() -> None:
             assert (await failure(past, sql)).sqlstate == "25006"
         connected = await cluster.session(3)
         for replica in cluster[3].host.replicas:  # as when the node is back, and what was removed meanwhile arrives
-            replica.gc_threshold = stale.standby.stale_store.timestamp + 1
+            replica.machine.gc_threshold = stale.standby.stale_store.timestamp + 1
         assert [(await failure(past, sql)).sqlstate for sql in reads] == ["72000"] * 2
         cluster.heal()
         await until(lambda: stale.standby is None)
@@ -162,7 +162,7 @@ def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: i
         writer = await cluster.session(3)
         await writer.run(*TABLE)
         client = await busy_client(cluster, 2)
-        terms, began = [replica.term for replica in cluster[2].host.replicas], now()
+        terms, began = [replica.group.term for replica in cluster[2].host.replicas], now()
         writing = writer.start(*["UPDATE t SET v = v - 1 WHERE id % 10 = 0"] * 10)
         await cluster[1].lifecycle.hand_over()
         await cluster.crash(1)
@@ -170,7 +170,7 @@ def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: i
         await writer.run("CREATE TABLE u (a int)")
         assert now() - began < 2
         await goes_on(client, 2)
-        assert [replica.term - 1 for replica in cluster[2].host.replicas] == terms, "one transfer each"
+        assert [replica.group.term - 1 for replica in cluster[2].host.replicas] == terms, "one transfer each"
         assert {cluster.leader_of(shard) for shard in range(5)} == {2, 3}
         assert await writer.value("SELECT count(*) FROM t WHERE v = -10") == 10
 

@@ -29,7 +29,7 @@ GRANTS = {MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE}
 def ballots() -> Iterator[list[str]]:
     """What nodes beyond the voters said in elections: it must stay empty."""
     said: list[str] = []
-    send, look = GroupMember._send, Replica._role_changed
+    send, look = GroupMember.send, Replica._role_changed
 
     def sent(member: GroupMember, messages: list[Message]) -> None:
         for message in messages:
@@ -39,11 +39,11 @@ def ballots() -> Iterator[list[str]]:
         send(member, messages)
 
     def looked(replica: Replica) -> None:
-        if replica._with.node > VOTERS and replica.role is not Role.FOLLOWER:
-            said.append(f"node {replica._with.node}: {replica.role.name}")
+        if replica._with.node > VOTERS and replica.group.role is not Role.FOLLOWER:
+            said.append(f"node {replica._with.node}: {replica.group.role.name}")
         look(replica)
 
-    with patch.object(GroupMember, "_send", sent), patch.object(Replica, "_role_changed", looked):
+    with patch.object(GroupMember, "send", sent), patch.object(Replica, "_role_changed", looked):
         yield said
     assert not said
 
@@ -82,12 +82,12 @@ def test_a_majority_of_the_voters_is_needed() -> None:
 
     async def scene(cluster: Cluster) -> None:
         observer = cluster[4].host
-        await until(lambda: observer.whole and all(4 in one.members.learners for one in observer.replicas))
+        await until(lambda: observer.whole and all(4 in one.group.members.learners for one in observer.replicas))
         await cluster.crash(2)
         await cluster.crash(3)
         await asyncio.sleep(10)
         assert not any(node.serves for node in cluster.nodes)
-        assert observer.meta.lead is None, "it follows nobody"
+        assert observer.meta.group.lead is None, "it follows nobody"
         await cluster.restart(2)
         assert cluster.controller in (1, 2)
         await until(lambda: cluster[4].serves)

@@ -88,7 +88,7 @@ def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt() -> None:
         node._files = copy
         node.start()
         await until(lambda: any("old copy" in failure for failure in node.failures))
-        await until(lambda: sum(one.is_whole and 3 in one.members.voters for one in node.host.replicas) == 3)
+        await until(lambda: sum(one.is_whole and 3 in one.group.members.voters for one in node.host.replicas) == 3)
         await cluster.crash(1)
         await until(lambda: node.serves)
         assert await (await cluster.session(3)).value("SELECT count(*) FROM t") == 8

@@ -144,7 +144,7 @@ def test_large_shards_are_split_once_each_wherever_they_are_led() -> None:
 
 def test_a_shard_without_a_leader_is_still_shown() -> None:
     async def scene(cluster: Cluster) -> None:
-        await until(lambda: len(cluster[1].host.meta.members.voters) == 5)
+        await until(lambda: len(cluster[1].host.meta.group.members.voters) == 5)
         await asyncio.sleep(1)
         await cluster.crash(2)
         await cluster.crash(3)

@@ -30,7 +30,7 @@ def replicas(cluster: Cluster, *nodes: int) -> list[Replica]:
 
 
 async def asleep(cluster: Cluster, *nodes: int) -> None:
-    await until(lambda: all(one.asleep for one in replicas(cluster, *nodes)))
+    await until(lambda: all(one.group.asleep for one in replicas(cluster, *nodes)))
     await asyncio.sleep(0.3)  # the last heartbeats count no more
 
 
@@ -42,7 +42,7 @@ async def at_rest(cluster: Cluster) -> SceneClient:
 
 
 def has_lease(replica: Replica) -> bool:
-    return replica.lease_until_us(replica._now_us()) > replica._now_us()
+    return replica.lease_until_us(replica.group.now_us()) > replica.group.now_us()
 
 
 def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one() -> None:
@@ -58,7 +58,7 @@ def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one() -> None:
         assert 0 < sum(message.kind is MessageKind.BEAT for _, message in sent) <= 2 * 21
         assert await client.value("SELECT count(*) FROM t") == 0
         await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
-        assert {one.id for one in replicas(cluster) if not one.asleep} == {5}
+        assert {one.id for one in replicas(cluster) if not one.group.asleep} == {5}
         await asleep(cluster)
 
     run_scene(scene, shards=MANY)
@@ -106,7 +106,7 @@ def test_still_nodes_send_five_beats_a_second_and_do_no_work_for_each_shard(node
         cluster.world.watch = parcels.append
         with patch.object(Orphans, "tick") as tick:
             await asyncio.sleep(3)
-        assert all(one.asleep for one in replicas(cluster, *nodes))
+        assert all(one.group.asleep for one in replicas(cluster, *nodes))
         assert tick.call_count <= MANY
         sent = [one for parcel in parcels if parcel.method == RAFT for _, one in decode_frame(parcel.body).raft]
         assert max(Counter((one.sender, one.to) for one in sent if one.kind is MessageKind.BEAT).values()) <= 16
@@ -130,7 +130,7 @@ def test_a_still_node_gets_a_lapsed_lease_back_in_one_round_trip() -> None:
         for _ in range(30):
             assert leader.lease.held()
             await asyncio.sleep(0.033)
-        assert leader.replica.asleep
+        assert leader.replica.group.asleep
 
     run_scene(scene, shards=MANY)
 
@@ -156,20 +156,20 @@ async def the_leader_is_lost(cluster: Cluster, how: str = "cut", *, is_still: bo
     client = await at_rest(cluster)
     if is_still:
         await still(cluster, 1, 2, 3)
-    terms = [one.term for one in replicas(cluster, 2)]
+    terms = [one.group.term for one in replicas(cluster, 2)]
     if how == "crash":
         await cluster.crash(1)
     else:
         getattr(cluster, how)(1)
-    await until(lambda: not all(one.asleep for one in replicas(cluster, 2)), 0.8)
-    assert sum(not one.asleep for one in replicas(cluster, 2)) <= 3 * WAKES_A_TICK
-    assert how != "crash" or cluster[2].host.meta.lead in (2, 3), "the meta shard's election comes first"
-    await until(lambda: all(one.lead in (2, 3) for one in replicas(cluster, 2)), 0.4)
-    assert [one.term - 1 for one in replicas(cluster, 2)] == terms, "votes were split"
-    assert {one.lead for one in replicas(cluster, 2)} == {2, 3}
+    await until(lambda: not all(one.group.asleep for one in replicas(cluster, 2)), 0.8)
+    assert sum(not one.group.asleep for one in replicas(cluster, 2)) <= 3 * WAKES_A_TICK
+    assert how != "crash" or cluster[2].host.meta.group.lead in (2, 3), "the meta shard's election comes first"
+    await until(lambda: all(one.group.lead in (2, 3) for one in replicas(cluster, 2)), 0.4)
+    assert [one.group.term - 1 for one in replicas(cluster, 2)] == terms, "votes were split"
+    assert {one.group.lead for one in replicas(cluster, 2)} == {2, 3}
     if how == "cut":
         assert not any(map(has_lease, replicas(cluster, 1)))
-        await until(lambda: not any(one.is_leader for one in replicas(cluster, 1)), 0.6)
+        await until(lambda: not any(one.group.is_leader for one in replicas(cluster, 1)), 0.6)
     await client.run("INSERT INTO t SELECT generate_series(1, 100)")
     await asleep(cluster, 2, 3)
     if how == "pause":
@@ -192,14 +192,16 @@ async def a_follower_returns(cluster: Cluster) -> None:
     await asleep(cluster, 1, 2)
     await cluster.restart(3)
     await asleep(cluster)
-    assert [one.applied for one in replicas(cluster, 3)] == [one.applied for one in replicas(cluster, 1)]
+    assert [one.machine.applied for one in replicas(cluster, 3)] == [
+        one.machine.applied for one in replicas(cluster, 1)
+    ]
 
 
 async def a_follower_wakes_and_stands(cluster: Cluster) -> None:
     await at_rest(cluster)
     follower = cluster[2].host.find(1)
-    follower.rouse()
-    assert not follower._node.at(follower._now_us()).campaign(), "it has broken its promise"
+    follower.group.rouse()
+    assert not follower._node.at(follower.group.now_us()).campaign(), "it has broken its promise"
 
 
 async def the_followers_are_gone_but_their_nodes_answer(cluster: Cluster) -> None:

@@ -79,7 +79,7 @@ async def _commit_behind_a_split(cluster: Cluster) -> None:
     client, node, key = await cluster.session(1), cluster[1], max(cluster.ids_in(1), key=boundary_of)
     await client.run("CREATE TABLE t (id int PRIMARY KEY)", "BEGIN", f"INSERT INTO t VALUES ({key})")
     parent, held = node.host.find(1), cluster.hold("raft", sender=1, count=None)
-    split = Split(2, boundary_of(key), 2, 1, parent.led_term, parent.state.merge_attempt)
+    split = Split(2, boundary_of(key), 2, 1, parent.led_term, parent.machine.state.merge_attempt)
     cut = node.begin(node.services.leaders.reshape(parent, split))
     await asyncio.sleep(0.01)
     commit = client.start("COMMIT")
@@ -87,7 +87,7 @@ async def _commit_behind_a_split(cluster: Cluster) -> None:
     held.release()
     await cut
     assert await commit == "ok"
-    assert not list(parent.engine.scan(*mvcc.versions_of(split.at, b"s"))), "the parent has the child's row"
+    assert not list(parent.machine.engine.scan(*mvcc.versions_of(split.at, b"s"))), "the parent has the child's row"
     assert await client.value("SELECT count(*) FROM t") == 1
 
 

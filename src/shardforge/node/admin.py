@@ -147,9 +147,12 @@ class Operations:
         wanted = copies_wanted(self._live.now.replication.factor, machine_count(book.members), book.machines_ever)
         replicas = self._host.live
         return Known(
-            sum(len(r.members.voters) < wanted or bool(r.members.voters_outgoing or r.failure) for r in replicas)
+            sum(
+                len(r.group.members.voters) < wanted or bool(r.group.members.voters_outgoing or r.failure)
+                for r in replicas
+            )
             + len(self._host.lost),
-            sum(r.lead is None for r in replicas),
+            sum(r.group.lead is None for r in replicas),
         )
 
     # ---- the controller's part -------------------------------------------------------------------
@@ -225,13 +228,13 @@ class Operations:
         return ShardStatus(
             replica.id,
             replica.descriptor.span,
-            replica.lead,
-            replica.term,
-            replica.applied,
-            replica.last_index,
-            replica.members,
-            replica.followers() if replica.is_leader else {},
-            replica.size_bytes,
+            replica.group.lead,
+            replica.group.term,
+            replica.machine.applied,
+            replica.group.last_index,
+            replica.group.members,
+            replica.group.followers() if replica.group.is_leader else {},
+            replica.machine.size_bytes,
             problems={self._host.node: str(problem)} if (problem := replica.damage or replica.failure) else {},
         )
 

@@ -172,8 +172,8 @@ class NodeAgent:
     def controller_node(self) -> NodeId | None:
         """The controller, as far as this node knows: the meta shard's leader, or the node that asked last."""
         meta = self._host.find_meta()
-        if meta is not None and self._host.node in meta.members.voters:
-            return meta.lead
+        if meta is not None and self._host.node in meta.group.members.voters:
+            return meta.group.lead
         if self._clock.monotonic_ns() / 1e9 - self._asked_at < BELIEF_SECONDS:
             return self.book.controller
         return None
@@ -236,7 +236,7 @@ class NodeAgent:
                 if not self._absorbed(drop):
                     kept = StorageError(f"shard {drop.shard} still holds its keys here", "55000")
                     continue
-            elif replica.applied > drop.index:
+            elif replica.machine.applied > drop.index:
                 kept = StorageError(f"shard {drop.shard} was given to this node again", "55000")
                 continue
             await self._remove(drop.shard, ended=drop.heir != NOBODY)

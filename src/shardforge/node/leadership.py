@@ -26,12 +26,12 @@ async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
     given: Counter[NodeId] = Counter()
 
     def heirs(replica: Replica) -> list[NodeId]:
-        others = [NodeId(node) for node in replica.members.voters if node != host.node and node in alive]
+        others = [NodeId(node) for node in replica.group.members.voters if node != host.node and node in alive]
         # Without a majority beside this node, the shard stands still whoever leads it.
-        return others if 2 * len(others) > len(replica.members.voters) else []
+        return others if 2 * len(others) > len(replica.group.members.voters) else []
 
     def heir(replica: Replica) -> NodeId:
-        match, committed = replica.followers(), replica.commit_index
+        match, committed = replica.group.followers(), replica.group.commit_index
         behind = {node: max(0, committed - match.get(node, 0)) for node in heirs(replica)}
         return min(
             behind,
@@ -39,16 +39,18 @@ async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
         )
 
     for _ in range(ROUNDS):
-        led = [replica for replica in host.live if replica.is_leader and replica.failure is None and heirs(replica)]
+        led = [
+            replica for replica in host.live if replica.group.is_leader and replica.failure is None and heirs(replica)
+        ]
         if not led:
             return
         for replica in led:
             node = heir(replica)
             asked[replica.id, node] += 1
             given[node] += 1
-            replica.hand_over(node)
+            replica.group.hand_over(node)
         with suppress(TimeoutError):
             async with asyncio.timeout(ROUND_SECONDS):
-                while any(replica.lead in (None, host.node) for replica in led):
+                while any(replica.group.lead in (None, host.node) for replica in led):
                     await host.heard()
     log.warning("not all shards were taken over within %.1f s", ROUNDS * ROUND_SECONDS)

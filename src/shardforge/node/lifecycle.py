@@ -265,7 +265,7 @@ class Lifecycle:
             self._leaders,
             self._settings,
             self._founders,
-            lambda node: self._host.meta.hand_over(node),
+            lambda node: self._host.meta.group.hand_over(node),
         )
         supervisor.start()
         try:

@@ -199,12 +199,12 @@ class LinkWatch:
         bad = self.health.badly_linked(table.conditions()) if links.faults() else frozenset()
         if self._decided_by != (state.term, before, links, bad):
             self._decided_by = state.term, before, links, bad
-            voters = state.meta.members.voters
+            voters = state.meta.group.members.voters
             excluded = excluded_nodes(links, self._host.node, voters, self._book().observers, before.excluded, bad)
             if excluded != before.excluded and state.term >= before.age[0]:
                 self._obey(Verdict((state.term, before.age[1] + 1), excluded))
         authority.cut_off = table.unheard_here() - self.verdict.excluded
-        members = state.meta.ledger.roster.members
+        members = state.meta.machine.ledger.roster.members
         for report in (table.own, *table.reports.values()):
             if members.get(report.ended) == report.node:
                 _ = self._tasks.spawn(authority.leave(Leave(report.ended)))
@@ -225,15 +225,15 @@ class LinkWatch:
             return
         unfit = self._table.own.unanswered.keys() - self._host.detours.ways.keys() | set_aside
         for replica in self._host.live:
-            heirs = [NodeId(node) for node in replica.members.voters if node not in unfit]
+            heirs = [NodeId(node) for node in replica.group.members.voters if node not in unfit]
             if not heirs and self.excluded:  # a sick leader is better than one that cannot serve
-                heirs = [NodeId(node) for node in replica.members.voters if node in self.health.sick]
-            if replica.is_leader and heirs:
-                replica.tell_commits()
-                replica.hand_over(_least_behind(replica, heirs))
+                heirs = [NodeId(node) for node in replica.group.members.voters if node in self.health.sick]
+            if replica.group.is_leader and heirs:
+                replica.group.tell_commits()
+                replica.group.hand_over(_least_behind(replica, heirs))
 
 
 def _least_behind(replica: Replica, heirs: list[NodeId]) -> NodeId:
     """Among equals each shard takes another one, so that no node gets them all."""
-    first, match = replica.id % len(heirs), replica.followers()
-    return max(heirs[first:] + heirs[:first], key=lambda node: min(match.get(node, 0), replica.commit_index))
+    first, match = replica.id % len(heirs), replica.group.followers()
+    return max(heirs[first:] + heirs[:first], key=lambda node: min(match.get(node, 0), replica.group.commit_index))

@@ -84,7 +84,7 @@ class Elections:
 
     def look(self, replica: Replica) -> None:
         """A replica's role, leader, members or state of service changed."""
-        shard, role, lead = replica.id, replica.role, replica.lead
+        shard, role, lead = replica.id, replica.group.role, replica.group.lead
         before = self._roles.get(shard, Role.FOLLOWER)
         self._roles[shard] = role
         self.started += before is Role.FOLLOWER and role is not Role.FOLLOWER
@@ -129,10 +129,10 @@ class NodeMetrics:
         host, elections, snapshots = self._host, self._elections, self._host.snapshots
         replicas = host.replicas
         lags: dict[tuple[str, ...], float] = {
-            (str(replica.id), str(node)): max(0, replica.last_index - match)
+            (str(replica.id), str(node)): max(0, replica.group.last_index - match)
             for replica in replicas
-            if replica.is_leader
-            for node, match in replica.followers().items()
+            if replica.group.is_leader
+            for node, match in replica.group.followers().items()
             if node != host.node
         }
         return {
@@ -150,15 +150,15 @@ class NodeMetrics:
             "scrubbed_bytes_total": host.scrub.bytes,
             "damaged_replicas": len(host.damaged()),
             "stopped_replicas": sum(replica.failure is not None for replica in replicas) + len(host.lost),
-            "shard_leader": {replica.id: replica.lead or 0 for replica in replicas},
-            "shard_applied_index": {replica.id: replica.applied for replica in replicas},
-            "shard_bytes": {replica.id: replica.size_bytes for replica in replicas},
+            "shard_leader": {replica.id: replica.group.lead or 0 for replica in replicas},
+            "shard_applied_index": {replica.id: replica.machine.applied for replica in replicas},
+            "shard_bytes": {replica.id: replica.machine.size_bytes for replica in replicas},
         }
 
     def _engines(self) -> MetricValues:
         found: dict[str, dict[ShardId, int]] = {}
         for replica in self._host.replicas:
-            for name, value in replica.statistics().items():
+            for name, value in replica.machine.statistics().items():
                 found.setdefault(f"engine_{name}", {})[replica.id] = value
         return found
 

@@ -357,7 +357,7 @@ class Node:
         self.host.start()
         self.lifecycle.start()
         self.sessions.stale_reads = self.lifecycle.stale_reads
-        if self.host.find_meta() is not None and self.host.meta.alone:
+        if self.host.find_meta() is not None and self.host.meta.group.alone:
             await self.lifecycle.first_incarnation()
 
     async def _keep_record(self, record: Record) -> None:

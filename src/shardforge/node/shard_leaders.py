@@ -109,7 +109,7 @@ class ShardLeaders:
     def _led(self, shard: ShardId, *, serving: bool = True) -> Replica:
         """A shard that is led here; if `serving`, one whose leader has applied an entry of its own term."""
         replica = self._host.find(shard)
-        if replica is None or not (replica.led_term if serving else replica.is_leader):
+        if replica is None or not (replica.led_term if serving else replica.group.is_leader):
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
         return replica
 
@@ -120,36 +120,36 @@ class ShardLeaders:
         return leader
 
     async def _change(self, asked: tuple[ShardId, ConfChange]) -> bool:
-        return self._led(asked[0], serving=False).change_members(asked[1])
+        return self._led(asked[0], serving=False).group.change_members(asked[1])
 
     async def _change_from(self, asked: tuple[ShardId, ConfState, ConfChange]) -> bool:
         shard, members, change = asked
         replica = self._led(shard, serving=False)
-        return replica.members == members and replica.change_members(change)
+        return replica.group.members == members and replica.group.change_members(change)
 
     async def _hand_over(self, asked: tuple[ShardId, NodeId, bool]) -> None:
         shard, to, forced = asked
         replica = self._led(shard, serving=False)
-        replica.tell_commits()
-        await self._calls.to(to, CATCH_UP, (shard, replica.applied))
+        replica.group.tell_commits()
+        await self._calls.to(to, CATCH_UP, (shard, replica.machine.applied))
         if not forced and (self._leader(shard).occupied or not _keeps_up(replica, to)):
             raise ConsensusError(f"shard {shard} is occupied, or node {to} lags behind", hint="Try again.")
-        self._led(shard, serving=False).hand_over(to)
+        self._led(shard, serving=False).group.hand_over(to)
 
     async def _catch_up(self, asked: tuple[ShardId, int]) -> None:
         """Give the next leader a moment to apply an entry. It ignores a transfer before it has applied its own vote."""
         replica, applied = self._host.find(asked[0]), Signal()
-        if replica is not None and replica.when_applied(asked[1], applied.send):
+        if replica is not None and replica.machine.when_applied(asked[1], applied.send):
             await applied.wait(CATCH_UP.seconds / 2)
 
     async def _spare(self, asked: tuple[ShardId, NodeId]) -> int:
         shard, node = asked
         replica = self._led(shard)
-        if replica.changing_members:
+        if replica.group.changing_members:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
-        if node in nodes_of(replica.members):
+        if node in nodes_of(replica.group.members):
             raise ConsensusError(f"node {node} is a member of shard {shard}", "55000")
-        return replica.applied
+        return replica.machine.applied
 
     async def _halve(self, shard: ShardId) -> bytes:
         """The key at which a shard's requests halve; empty if there is none."""
@@ -165,10 +165,10 @@ class ShardLeaders:
     async def _balance(self, replica: Replica) -> Balance:
         span = replica.descriptor.span
         start, end = mvcc.versions_of(span.start, span.end)
-        await replica.flush()
-        size = replica.size_bytes
+        await replica.flusher.flush()
+        size = replica.machine.size_bytes
         survey = Survey(size)
-        weights = await off_loop(self._blocking, partial(replica.engine.weights, start, end), "read a shard")
+        weights = await off_loop(self._blocking, partial(replica.machine.engine.weights, start, end), "read a shard")
         if weights is None:
             await self._survey_pairs(replica, survey)
         for key, weight in weights or ():
@@ -180,7 +180,7 @@ class ShardLeaders:
     async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:
         """Show every version of a small shard to the survey."""
         span = replica.descriptor.span
-        state = replica.engine.snapshot()
+        state = replica.machine.engine.snapshot()
         try:
             place, end = mvcc.versions_of(span.start, span.end)
             while pairs := await off_loop(self._blocking, partial(_pairs, state, place, end), "read a shard"):
@@ -194,14 +194,14 @@ class ShardLeaders:
     async def _ready(self, shard: ShardId) -> None:
         """A majority of the voters must have about all of the log: these make the child by themselves."""
         replica = self._led(shard)
-        if replica.changing_members:
+        if replica.group.changing_members:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
         if self._host.lacks_space():  # until they are compacted, both halves hold all files
             raise ConsensusError(f"the leader of shard {shard} has too little room on its disk", hint="Try again.")
-        voters = replica.members.voters
+        voters = replica.group.members.voters
         if 2 * sum(_keeps_up(replica, NodeId(node)) for node in voters) <= len(voters):
             raise ConsensusError(f"too few replicas of shard {shard} have caught up", hint="Try again.")
-        await replica.flush()
+        await replica.flusher.flush()
 
     async def _cut(self, asked: tuple[ShardId, int, bytes, ShardId]) -> ShardDescriptor:
         shard, attempt, at, child = asked
@@ -216,10 +216,17 @@ class ShardLeaders:
         shard, attempt, epoch = asked
         async with self._leader(shard).loads_paused(LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
-        receipts = await run_preemptible(mvcc.receipts, Sparse(self._led(shard).engine))
+        receipts = await run_preemptible(mvcc.receipts, Sparse(self._led(shard).machine.engine))
         replica = self._led(shard)
         return Merge(
-            attempt, shard, sealed.span, epoch, replica.gc_threshold, sealed.absorbed, replica.ledger, receipts
+            attempt,
+            shard,
+            sealed.span,
+            epoch,
+            replica.machine.gc_threshold,
+            sealed.absorbed,
+            replica.machine.ledger,
+            receipts,
         )
 
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
@@ -230,9 +237,9 @@ class ShardLeaders:
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
             replica.propose(command, partial(settle, done))
             outcome = await done
-        elif command.merge_attempt != replica.state.merge_attempt:
+        elif command.merge_attempt != replica.machine.state.merge_attempt:
             outcome = Outcome.REFUSED  # the log would refuse it too, but the tenure would end for nothing
-        elif isinstance(command, Seal) and command.sealed == replica.sealed:
+        elif isinstance(command, Seal) and command.sealed == replica.machine.sealed:
             outcome = Outcome.APPLIED
         else:
             outcome = await self._leaders.reshape(replica, command)
@@ -244,9 +251,9 @@ class ShardLeaders:
         """The next pairs of a shard's engine. With an attempt's number, the shard must be sealed for that attempt."""
         shard, attempt, at = asked
         replica = self._led(shard)
-        if attempt and not (replica.sealed and replica.state.merge_attempt == attempt):
+        if attempt and not (replica.machine.sealed and replica.machine.state.merge_attempt == attempt):
             raise ConsensusError(f"shard {shard} is not sealed any more", hint="Try again.")
-        span, state = replica.descriptor.span, replica.engine.snapshot()
+        span, state = replica.descriptor.span, replica.machine.engine.snapshot()
         spans = [(max(start, at), end) for start, end in sorted(mvcc.everything_of(span.start, span.end)) if at < end]
         try:
             return await off_loop(self._blocking, partial(_page_of, state, spans), "read a shard")
@@ -255,7 +262,7 @@ class ShardLeaders:
 
 
 def _keeps_up(replica: Replica, node: NodeId) -> bool:
-    return replica.followers().get(node, 0) >= max(1, replica.last_index - BEHIND_MAX)
+    return replica.group.followers().get(node, 0) >= max(1, replica.group.last_index - BEHIND_MAX)
 
 
 def _page_of(state: Snapshot, spans: list[tuple[bytes, bytes]]) -> list[Pair]:

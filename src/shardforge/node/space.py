@@ -119,7 +119,7 @@ class DiskWatch:
             if host.find(replica.id) is replica and replica.is_whole:
                 await replica.compactions.tick(lacks_space=host.lacks_space())
                 if shrinks:
-                    await replica.flush(shrink=True)
+                    await replica.flusher.flush(shrink=True)
 
     async def cut_idle_logs(self) -> None:
         """Cut the largest logs of idle shards, until all logs keep within the node's sum.
@@ -127,16 +127,20 @@ class DiskWatch:
         A busy shard cuts its own log, and keeps the end for followers that lag.
         """
         host, replicas, before = self._host, self._host.replicas, self._applied
-        self._summed_at, self._applied = self._now(), {replica.id: replica.applied for replica in replicas}
-        data = sum(replica.size_bytes for replica in replicas if replica.is_whole)
-        excess = sum(replica.log_bytes for replica in replicas) - logs_size(data, host.space.total)
-        for replica in sorted(replicas, key=lambda one: -one.log_bytes):
-            size = replica.log_bytes
+        self._summed_at, self._applied = self._now(), {replica.id: replica.machine.applied for replica in replicas}
+        data = sum(replica.machine.size_bytes for replica in replicas if replica.is_whole)
+        excess = sum(replica.machine.log.size for replica in replicas) - logs_size(data, host.space.total)
+        for replica in sorted(replicas, key=lambda one: -one.machine.log.size):
+            size = replica.machine.log.size
             if excess <= 0 or size <= SMALL_LOG_BYTES:
                 return
-            if host.find(replica.id) is replica and replica.is_whole and replica.applied == before.get(replica.id):
+            if (
+                host.find(replica.id) is replica
+                and replica.is_whole
+                and replica.machine.applied == before.get(replica.id)
+            ):
                 excess -= size
-                await replica.flush(shrink=True)
+                await replica.flusher.flush(shrink=True)
 
     @staticmethod
     def _tell(space: Space) -> None:

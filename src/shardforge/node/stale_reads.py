@@ -106,13 +106,13 @@ class StaleReads:
         """While this stays the same, a newer timestamp would show the same rows, and nobody wants one."""
         meta, slumber = self._host.find_meta(), self._host.slumber
         read = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
-        return None if read or meta is None or slumber is None else (slumber, meta.applied)
+        return None if read or meta is None or slumber is None else (slumber, meta.machine.applied)
 
     async def _round(self) -> None:
         self._wanted.clear()
         if not self._whole():
             await self._leave("this node does not hold all shards any more")
-        elif self.instance is not None or not self._host.meta.alone:  # an only voter never stands by
+        elif self.instance is not None or not self._host.meta.group.alone:  # an only voter never stands by
             await self._ask()
 
     def _whole(self) -> bool:

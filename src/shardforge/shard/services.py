@@ -101,7 +101,7 @@ class ShardServices:
 
     def start(self) -> None:
         """Begin the work in the background."""
-        self.client.seed(replica.descriptor for replica in self.host.live if replica.alone)
+        self.client.seed(replica.descriptor for replica in self.host.live if replica.group.alone)
         garbage = self.leaders.garbage
         for work in (self.authority.watch, self.timekeeper.run, self.leaders.watch, garbage.run, garbage.run_sweeps):
             _ = self._tasks.spawn(work())

@@ -99,7 +99,7 @@ class Clones:
 def _has_caught_up(node: SimNode) -> bool:
     assert node.host is not None, "running"
     floors = node.host.floors
-    return all(has_reached(one.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)
+    return all(has_reached(one.group.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)
 
 
 async def _demand(holds: Callable[[], bool], otherwise: str) -> None:

@@ -228,7 +228,7 @@ class SimNode:
 
     @property
     def _own_locks_lost(self) -> int:
-        return self._locks_lost_before + (self.services.leaders.locks_lost if self.running else 0)
+        return self._locks_lost_before + (self.services.leaders.counters.locks_lost if self.running else 0)
 
     @property
     def controller(self) -> ClusterController | None:

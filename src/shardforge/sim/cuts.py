@@ -161,7 +161,7 @@ class CutTrials:
         """Whether most voting nodes reach each other, and every shard has one voter among them and most in reach."""
         apart = {frozenset(link) for link in links}
         hosts = [node.host for node in self._nodes if node.host is not None]
-        groups = {replica.members.voters for host in hosts for replica in host.live if replica.is_leader}
+        groups = {replica.group.members.voters for host in hosts for replica in host.live if replica.group.is_leader}
 
         def can_serve(some: Sequence[NodeId]) -> bool:
             near = set(some)

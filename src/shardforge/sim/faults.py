@@ -223,7 +223,7 @@ class Faults:
         """A copy of a node's disk is started elsewhere. A stale copy beside a damaged replica could lose commits."""
         hosts = [one.host for one in self._nodes if one.host is not None]
         replicas = [replica for host in hosts for replica in host.replicas]
-        sound = all(_is_sound(one) and len(one.members.voters) >= FACTOR for one in replicas)
+        sound = all(_is_sound(one) and len(one.group.members.voters) >= FACTOR for one in replicas)
         if sound and len(hosts) == len(self._nodes) and not any(host.lost for host in hosts):
             await self.clones.clone(node, seconds)
 
@@ -370,12 +370,12 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
 
 def _is_whole(replica: Replica) -> bool:
     """Whether a replica works, and its group has all the voters that it is to have."""
-    members = replica.members
+    members = replica.group.members
     return _is_sound(replica) and len(members.voters) == FACTOR and not members.voters_outgoing
 
 
 def _is_sound(replica: Replica) -> bool:
-    spoiled = isinstance(replica.engine, MemoryEngine) and replica.engine.spoiled
+    spoiled = isinstance(replica.machine.engine, MemoryEngine) and replica.machine.engine.spoiled
     return replica.failure is None and replica.damage is None and not spoiled
 
 
@@ -395,7 +395,7 @@ def _left_behind(node: SimNode, others: Sequence[SimNode]) -> bool:
     ]
     for leader in leaders:
         own = node.host.find(leader.id)
-        if own is not None and own.last_index + 1 < leader.first_index:
+        if own is not None and own.group.last_index + 1 < leader.group.first_index:
             return True
     return False
 

@@ -333,8 +333,8 @@ class _Simulation:
         for shard, copies in sorted(replicas.items()):
             factor = META_VOTERS if shard == META_SHARD and able >= META_VOTERS else FACTOR
             wanted = min(factor, able) + self._observers
-            applied = [replica.applied for replica in copies]
-            voters = {replica.members.voters for replica in copies}
+            applied = [replica.machine.applied for replica in copies]
+            voters = {replica.group.members.voters for replica in copies}
             if len(set(applied)) > 1:
                 wrong.append(f"shard {shard}: replicas stay at {applied}")
             elif len(copies) != wanted or len(voters) != 1:
@@ -372,7 +372,7 @@ def _checksum(replica: Replica) -> int | str:
     """The checksum of all pairs of a replica's state machine, or its damage if it cannot be read."""
     crc = 0
     try:
-        for key, value in replica.engine.scan(b"", b"\xff"):
+        for key, value in replica.machine.engine.scan(b"", b"\xff"):
             crc = zlib.crc32(value, zlib.crc32(key, crc))
     except DamageError as error:
         return error.message

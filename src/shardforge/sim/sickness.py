@@ -83,7 +83,7 @@ async def judge_one(world: World, nodes: Sequence[SimNode], sick: SimNode, ailme
         await writes_at(nodes, PROGRESS_SECONDS)
         after = sum(await writes_at(others, MEASURED_SECONDS))
         wrong = [f"no progress: {after} writes in place of {before}"] if after < RATE_SHARE * before else []
-        if any(replica.is_leader for replica in sick.services.host.live):
+        if any(replica.group.is_leader for replica in sick.services.host.live):
             wrong.append("the sick node leads a shard")
         if _is_ready(sick):
             wrong.append("the sick node is ready")

@@ -46,7 +46,7 @@ def share(instance: Instance, store: Store) -> None:
     keep_settings_current(instance, membership)
     store.while_controller(partial(keep_slots, instance))
     routed_plans, leaders = RoutedPlans(instance), store.services.leaders
-    leaders.compute, leaders.query = routed_plans.change, routed_plans.query
+    leaders.sql.compute, leaders.sql.query = routed_plans.change, routed_plans.query
     others = RELOAD, PAUSE, EXPORTER
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

@@ -49,7 +49,8 @@ from shardforge.shard.calls.messages import (
 from shardforge.shard.calls.replies import tell
 from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
 from shardforge.shard.client.client import ShardClient, call_all
-from shardforge.shard.leader.local import VERDICT_SECONDS, Decision, lost_locks
+from shardforge.shard.client.door import LocalDecision
+from shardforge.shard.leader.local import VERDICT_SECONDS, lost_locks
 from shardforge.shard.state.weights import fits_one_command
 from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
@@ -126,7 +127,7 @@ class CommitProcess:
         self._coordinator = coordinator
         self._transaction = transaction
         self._current: Attempt | None = None
-        self._local_decision: Decision | None = None
+        self._local_decision: LocalDecision | None = None
         """The attempt's `OnePhaseCommit`, if a leader in this process runs it directly. It may need no record."""
         self._has_record = False
         """Whether the anchor has a commit record, which this process has to remove later."""
@@ -327,7 +328,7 @@ class CommitProcess:
         if not self._coordinator.asynchronous or self._transaction.streamed is not None:
             return False
         local = self._attempt.home.local
-        alone = local is not None and local.applied.replica.alone
+        alone = local is not None and local.applied.replica.group.alone
         return not alone and all(shard.id != META_SHARD for shard in self._attempt.lock_epochs)
 
     def _decide(self, call: OnePhaseCommit | Decide) -> None:
@@ -341,7 +342,7 @@ class CommitProcess:
         if home.local is not None and isinstance(call, OnePhaseCommit):
             self._local_decision = home.local.try_commit(call)
         if self._local_decision is not None:
-            self._local_decision.join_turn().then(self._decided)
+            self._local_decision.then(self._decided)
         elif home.retired or not home.tenure:
             self._in_task(self._find_leader())
         else:

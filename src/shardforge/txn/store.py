@@ -112,8 +112,8 @@ class Store:
             "deadlocks_total": leaders.waits.deadlocks,
             "locks_held": sum(len(leader.locks) for leader in leaders.led.values()),
             "locks_waiting": sum(leader.locks.waiting for leader in leaders.led.values()),
-            "locks_lost_total": leaders.locks_lost,
-            "roll_calls_total": leaders.reclaims,
+            "locks_lost_total": leaders.counters.locks_lost,
+            "roll_calls_total": leaders.counters.reclaims,
             "timestamp_requests_total": self.services.authority.requests,
             "replica_reads_total": self.client.replica_reads,
             "shards": len(self.router.shards),
@@ -123,7 +123,7 @@ class Store:
             "intents": sum(len(commit.keys) for commit in commits if commit.anchor),
             "garbage_versions_waiting": len(leaders.garbage),
             "garbage_versions_collected_total": leaders.garbage.collected,
-            "orphans_resolved_total": leaders.orphans_resolved,
+            "orphans_resolved_total": leaders.counters.orphans_resolved,
         }
 
 

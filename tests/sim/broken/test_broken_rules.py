@@ -104,8 +104,8 @@ async def a_follower_falls_behind(s: Stage) -> None:
 async def _until_collected(s: Stage) -> None:
     """Wait until the versions that shard 1 has superseded so far are gone."""
     replica = s.cluster[3].host.find(1)
-    before = replica.collected
-    await until(lambda: replica.collected > before, 120)
+    before = replica.machine.collected
+    await until(lambda: replica.machine.collected > before, 120)
 
 
 async def a_snapshot_at_a_follower_outlives_its_versions(s: Stage) -> None:
@@ -166,7 +166,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "replicas that are not waited for": (
         a_replica_lags_behind_a_read_index,
-        mutated(Shard.reader, "copy.replica.applied >= self._offer[1]", "True"),
+        mutated(Shard.reader, "copy.machine.applied >= self._offer[1]", "True"),
     ),
     "reading at a closed timestamp before its entries are applied": (
         a_follower_falls_behind,
@@ -178,7 +178,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "reading where versions were collected": (
         a_snapshot_at_a_follower_outlives_its_versions,
-        mutated(checked, "timestamp < shard.replica.gc_threshold", "False"),
+        mutated(checked, "timestamp < shard.machine.gc_threshold", "False"),
     ),
     "a backup that does not wait for commits under way": (
         a_backup_meets_an_intent,

@@ -36,7 +36,7 @@ def sweeps(monkeypatch) -> list[int]:
 
 
 def versions(cluster: Cluster) -> int:
-    return len(list(cluster[1].host.find(1).engine.scan(*mvcc.versions_of(b"r", b"s"))))
+    return len(list(cluster[1].host.find(1).machine.engine.scan(*mvcc.versions_of(b"r", b"s"))))
 
 
 def play(scene, *, row_locks: int = 0, nodes: int = 1) -> None:
@@ -66,9 +66,9 @@ def test_an_idle_cluster_collects_when_the_retention_ends_and_then_does_nothing(
         assert versions(cluster) == 3 * ROWS
         await until(lambda: not versions(cluster))
         await asyncio.sleep(2)
-        before = oracle.last, len(sweeps), cluster[1].host.find(1).applied
+        before = oracle.last, len(sweeps), cluster[1].host.find(1).machine.applied
         await asyncio.sleep(RETENTION + 2)
-        assert (oracle.last, len(sweeps), cluster[1].host.find(1).applied) == before
+        assert (oracle.last, len(sweeps), cluster[1].host.find(1).machine.applied) == before
 
     play(scene, row_locks=row_locks, nodes=nodes)
 

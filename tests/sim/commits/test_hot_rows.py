@@ -56,7 +56,7 @@ async def ended(outcome: asyncio.Task[str]) -> str:
 async def expect_nothing_left(s: Stage) -> None:
     await moment()
     leader = leader_of(s)
-    assert (len(leader.locks), len(leader.leaders.waits), leader.lone.running) == (0, 0, {})
+    assert (len(leader.locks), len(leader.waits), leader.lone.running) == (0, 0, {})
 
 
 # ---- a hot row ---------------------------------------------------------------------------------------
@@ -85,9 +85,9 @@ class Crowd:
     async def rounds(self, count: int) -> float:
         """Wait until every client has made so many more commits. Returns the commits in an entry."""
         before, replica = list(self._counts), leader_of(self._s).replica
-        applied = replica.applied
+        applied = replica.machine.applied
         await until(lambda: all(new >= old + count for old, new in zip(before, self._counts, strict=True)))
-        return (sum(self._counts) - sum(before)) / (replica.applied - applied)
+        return (sum(self._counts) - sum(before)) / (replica.machine.applied - applied)
 
     async def end(self, others: int) -> None:
         """Stop, and compare the row with the answers. Other clients have added `others`."""
@@ -180,10 +180,10 @@ async def waiters_keep_their_order_and_neighbours_share_an_entry(s: Stage) -> No
     for digit, node in enumerate(3 * NODES, 1):
         statements = ("BEGIN", sql.format(digit), "COMMIT") if digit == 4 else (sql.format(digit),)
         outcomes.append(await queued(s, await s.cluster.session(node), *statements))
-    before = leader_of(s).replica.applied
+    before = leader_of(s).machine.applied
     await s.other.run("COMMIT")
     assert set(await asyncio.gather(*outcomes)) == {"ok"}
-    assert leader_of(s).replica.applied == before + 3
+    assert leader_of(s).machine.applied == before + 3
     await s.expect(123456, s.a)
     await expect_nothing_left(s)
 
@@ -237,11 +237,11 @@ async def other_tables_are_made_while_changes_wait(s: Stage) -> None:
     outcomes = [await queued(s, client, add(s.a)) for client in clients]
     await s.client.run("CREATE TABLE unrelated ()")
     await moment()
-    commits, before = s.hold(OnePhaseCommit), leader_of(s).replica.applied
+    commits, before = s.hold(OnePhaseCommit), leader_of(s).machine.applied
     await s.other.run("COMMIT")
     assert [await ended(outcome) for outcome in outcomes] == ["ok"] * len(clients)
     assert not commits.parcels
-    assert leader_of(s).replica.applied - before < len(clients)
+    assert leader_of(s).machine.applied - before < len(clients)
     await s.expect(len(clients), s.a)
 
 

@@ -13,6 +13,6 @@ async def test_a_process_that_is_declared_dead_loses_its_locks_without_a_reclaim
     assert not cluster[1].locks_lost
     cluster.pause(3)
     await until(lambda: 3 not in cluster[1].services.oracle.members.values())
-    assert not any(replica.ledger.missed for replica in cluster[1].host.replicas)
+    assert not any(replica.machine.ledger.missed for replica in cluster[1].host.replicas)
     assert cluster[1].locks_lost == 1
     cluster.resume(3)

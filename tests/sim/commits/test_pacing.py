@@ -77,9 +77,9 @@ async def a_shard_with_few_commits_skips_turns_for_12_ms_at_most(cluster: Cluste
     host = cluster[1].host
     busy, quiet = host.find(1), host.find(2)
     host.turns.gap_ns, host.turns._tick_ns = 2_000_000, 1 << 60  # the gap stays as it is
-    before = busy.applied, quiet.applied
+    before = busy.machine.applied, quiet.machine.applied
     _, waits = await asyncio.gather(propose_for(0.1, busy, 500, 0.0005), propose_for(0.1, quiet, 0, 0.001))
-    assert 0 < quiet.applied - before[1] < (busy.applied - before[0]) / 2
+    assert 0 < quiet.machine.applied - before[1] < (busy.machine.applied - before[0]) / 2
     assert max(waits) < 0.012
 
 

@@ -101,10 +101,10 @@ async def lone_changes_wait_for_spans_and_then_share_an_entry(cluster, large, ot
     await escalated(cluster, large, LOCK, NEXT)
     await asyncio.sleep(0.1)
     assert leader.locks.waiting == len(leader.lone.running) == len(changes)
-    before = leader.replica.applied
+    before = leader.machine.applied
     await large.run("COMMIT")
     assert await asyncio.gather(*changes) == ["ok"] * len(changes)
-    assert leader.replica.applied == before + 1
+    assert leader.machine.applied == before + 1
     assert await other.value("SELECT n FROM t WHERE id = 40") == 3 + len(changes)
 
 

@@ -220,7 +220,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "a leader ignores the roster of its timestamp": (
         only_the_last_timestamp_tells_of_a_death,
-        mutated(commits._Prewriting.stamp, "self._check()", "pass"),
+        mutated(commits._Prewriting.stamp, "self._check_still_valid()", "pass"),
     ),
     "the anchor's intents take a timestamp that nobody there has heard of": (
         a_merge_brings_intents_to_the_anchor,

@@ -75,7 +75,9 @@ def test_a_stale_copy_takes_over_and_the_original_stops_when_it_is_back(number: 
         cluster.world.apart = {frozenset((node.address, other)) for other in ("node1", "node2", "node3", "copy")}
         twin.start()
         assert await count_at(twin) == 8
-        await until(lambda: all(floors.has_reached(one.raft, twin.host.floors[one.id]) for one in twin.host.replicas))
+        await until(
+            lambda: all(floors.has_reached(one.group.raft, twin.host.floors[one.id]) for one in twin.host.replicas)
+        )
         assert not twin.failures, "no leader has counted on the entries that it lacked"
         await twin.crash()
         await cluster.restart(*({1, 2, 3} - {number}))  # the witnesses must know the claim from their disks
@@ -129,10 +131,10 @@ def test_a_copy_waits_for_every_voter_beside_it() -> None:
 def test_the_only_voter_asks_before_it_serves_and_its_old_copy_is_refused() -> None:
     async def scene(cluster: Cluster) -> None:
         node = cluster[1]
-        await until(lambda: len(node.host.meta.members.learners) == 1)
+        await until(lambda: len(node.host.meta.group.members.learners) == 1)
         twin = node.copy_to("old")
         await (await cluster.session(1)).run(TABLE)
-        await until(lambda: cluster[2].host.meta.applied > twin._files[0].log.last_index)
+        await until(lambda: cluster[2].host.meta.machine.applied > twin._files[0].log.last_index)
         await node.crash()
         twin.start()
         await until(lambda: not twin.running)

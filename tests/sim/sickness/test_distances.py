@@ -17,13 +17,13 @@ from tests.sim.scenes import Cluster, now, run_scene, until
 
 
 def has_lease(replica: Replica) -> bool:
-    return replica.lease_until_us(replica._now_us()) > replica._now_us()
+    return replica.lease_until_us(replica.group.now_us()) > replica.group.now_us()
 
 
 async def move_apart(cluster: Cluster, seconds: float) -> None:
     cluster.world.distances.update({node.id: seconds for node in cluster.nodes})
     await asyncio.sleep(5)
-    await until(lambda: all(replica.asleep for node in cluster.nodes for replica in node.host.replicas[1:]), 40)
+    await until(lambda: all(replica.group.asleep for node in cluster.nodes for replica in node.host.replicas[1:]), 40)
     await asyncio.sleep(4 * seconds)
 
 
@@ -47,7 +47,7 @@ async def a_long_lease_runs_out(cluster: Cluster, *, shard: int, restart: bool) 
     await move_apart(cluster, 0.35)
     leader = cluster.leader_of(shard)
     replica, others = cluster[leader].host.find(shard), [node.id for node in cluster.nodes if node.id != leader]
-    assert replica.asleep == bool(shard)
+    assert replica.group.asleep == bool(shard)
     cluster.world.distances.clear()
     await asyncio.sleep(0.4)
     cluster.cut(leader)
@@ -61,7 +61,7 @@ async def a_long_lease_runs_out(cluster: Cluster, *, shard: int, restart: bool) 
         cluster[node].host._on_lost(leader)
 
     def is_replaced() -> bool:
-        return any(cluster[node].host.find(shard).raft.role.name == "LEADER" for node in others)
+        return any(cluster[node].host.find(shard).group.raft.group.role.name == "LEADER" for node in others)
 
     while has_lease(replica):
         assert not is_replaced(), "two leaders"

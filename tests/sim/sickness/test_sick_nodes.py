@@ -154,9 +154,9 @@ def test_a_sick_node_stands_for_no_election_and_leads_again_when_it_is_well() ->
     async def scene(cluster: Cluster) -> None:
         async with suffering(cluster.world, [cluster[2]], "far", 0):
             await until(lambda: unready(cluster) == {2})
-        await until(lambda: not any(replica.is_leader for replica in cluster[2].host.replicas))
+        await until(lambda: not any(replica.group.is_leader for replica in cluster[2].host.replicas))
         roles = set()
-        cluster[2].host.listen(lambda replica: roles.add(replica.role.name))
+        cluster[2].host.listen(lambda replica: roles.add(replica.group.role.name))
         await cluster.restart(1)
         assert roles == {"FOLLOWER"}
         await until(lambda: any(replica.led_term for replica in cluster[2].host.replicas), 90)
@@ -186,7 +186,9 @@ async def a_disk_hangs_for_long(cluster: Cluster) -> None:
     async with suffering(cluster.world, [cluster[2]], "hung-disk", 1):
         await writes_at([cluster[1]], 1)
         await asyncio.sleep(12)
-        assert {replica.members.voters for replica in cluster[1].host.replicas} == {(1, 3, 4)}, "it keeps its votes"
+        assert {replica.group.members.voters for replica in cluster[1].host.replicas} == {(1, 3, 4)}, (
+            "it keeps its votes"
+        )
 
 
 def test_the_replicas_on_a_hung_disk_are_replaced_as_those_of_a_dead_node() -> None:

@@ -32,9 +32,9 @@ def spoil(node: Node) -> None:
     """Let the disk lose all rows and definitions of a node."""
     assert node.host is not None
     for replica in node.host.replicas:
-        assert isinstance(replica.engine, MemoryEngine)
-        replica.engine.spoiled = frozenset(key for key in replica.engine.pairs if key.startswith(b"v"))
-        replica.cache.clear()
+        assert isinstance(replica.machine.engine, MemoryEngine)
+        replica.machine.engine.spoiled = frozenset(key for key in replica.machine.engine.pairs if key.startswith(b"v"))
+        replica.machine.cache.clear()
 
 
 @pytest.mark.interpreted

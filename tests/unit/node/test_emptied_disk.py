@@ -33,11 +33,11 @@ async def test_an_idle_node_gives_back_the_files_of_an_emptied_table(tmp_path, m
 
     async with running_node(config) as node:
         session, replica = session_of(node), node.host.replicas[1]
-        files, body = replica.engine.path, random.Random(1).randbytes(10_000).hex()
+        files, body = replica.machine.engine.path, random.Random(1).randbytes(10_000).hex()
         empty = disk_of(files)
         await run(session, f"CREATE TABLE t AS SELECT g id, '{body}' body FROM generate_series(1, 100) g")
         await run(session, "UPDATE t SET id = -id")
-        await replica.flush()
+        await replica.flusher.flush()
         assert not is_empty()
         await run(session, statement)
         await until(lambda: restarts or is_empty())

@@ -30,7 +30,7 @@ async def test_every_node_tells_of_the_cluster(three: Three):
     await until(lambda: not controller_node.metrics()["under_replicated_shards"])
     await run(session_of(controller_node), "CREATE TABLE t (id int PRIMARY KEY)")
     for node in three.nodes.values():
-        await until(lambda node=node: all(replica.lead for replica in node.host.replicas))
+        await until(lambda node=node: all(replica.group.lead for replica in node.host.replicas))
         await until(lambda node=node: not node.metrics()["unavailable_shards"])
         metrics = parsed(node)
         assert metrics["shardforge_unavailable_shards"] == 0
@@ -38,7 +38,7 @@ async def test_every_node_tells_of_the_cluster(three: Three):
         assert metrics["shardforge_log_fsyncs_total"] > 0
         assert metrics["shardforge_peer_frames_dropped_total"] == 0
         for shard in SHARDS:
-            assert metrics[f'shardforge_shard_leader{{shard="{shard}"}}'] == node.host.find(shard).lead
+            assert metrics[f'shardforge_shard_leader{{shard="{shard}"}}'] == node.host.find(shard).group.lead
             assert metrics[f'shardforge_shard_applied_index{{shard="{shard}"}}'] > 0
             assert f'shardforge_engine_keys{{shard="{shard}"}}' in metrics
         assert "shardforge_locks_held" in metrics
@@ -68,7 +68,7 @@ async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard
     third = next(n for n in three.nodes.values() if n not in (controller_node, other))
     before = {n.id: n.metrics()["leader_changes_total"] for n in three.nodes.values()}
     won = other.metrics()["elections_won_total"]
-    controller_node.host.meta.hand_over(other.id)
+    controller_node.host.meta.group.hand_over(other.id)
     await until(lambda: other.controller is not None)
     assert other.metrics()["elections_won_total"] > won
     await until(lambda: third.metrics()["leader_changes_total"] > before[third.id])
@@ -121,8 +121,8 @@ async def test_a_snapshot_is_counted_at_both_ends(three: Three):
         taker.metrics()["snapshots_received_total"],
     )
     assert at_first == (0, 0)
-    pin = int(shard.pin_state())
-    piece, last = await shard.snapshot_piece(pin, b"", NodeId(2))
+    pin = int(shard.machine.pin_state())
+    piece, last = await shard.machine.snapshot_piece(pin, b"", NodeId(2))
     assert last, "it is small"
     staged = taker.host.replicas[1].files.stage()
     await taker.host._with.fetch.pull(NodeId(controller_node.id), shard.id, pin, staged)

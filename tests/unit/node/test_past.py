@@ -78,7 +78,7 @@ async def test_what_an_earlier_controller_collected_is_not_guessed(three: Three)
     for garbage in collectors:
         garbage._retention_us = 0
     await until(lambda: any(garbage.collect() for garbage in collectors))
-    await until(lambda: any(replica.gc_threshold > cursor for replica in first.host.replicas))
+    await until(lambda: any(replica.machine.gc_threshold > cursor for replica in first.host.replicas))
     await assert_refused(await successor(three, first), moment, cursor, "72000")
 
 

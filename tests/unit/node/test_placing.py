@@ -269,12 +269,12 @@ async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it
     assert await controller._keeper._leaders.change(before.leader, shard, before.members, learns)
     replica = host.find(shard)
     assert replica is not None
-    await until(lambda: target in replica.members.learners)
+    await until(lambda: target in replica.group.members.learners)
     await controller._keeper.remove_spare(target, {shard}, {shard: old}, {})
     assert host.find(shard) is replica
     leaves = ConfChange((Change(ChangeKind.REMOVE, target),))
     assert not await controller._keeper._leaders.change(before.leader, shard, before.members, leaves), "outdated"
-    assert await controller._keeper._leaders.change(before.leader, shard, replica.members, leaves)
+    assert await controller._keeper._leaders.change(before.leader, shard, replica.group.members, leaves)
     async with asyncio.timeout(10):
         while host.find(shard) is not None:  # as rounds would do it
             await controller._keeper.remove_spare(target, {shard}, {shard: old}, {})

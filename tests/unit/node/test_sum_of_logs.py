@@ -31,7 +31,7 @@ async def test_a_log_is_cut_only_beyond_the_sum_and_when_its_shard_is_idle(
     store = await open_store(directory, Config(), SystemClock(), blocking)
     watch = DiskWatch(store.host, directory, blocking, SystemClock())
     replica, flushed = store.host.replicas[1], []
-    flush = replica.flush
+    flush = replica.flusher.flush
 
     async def noted(*, shrink: bool = False) -> None:
         flushed.append(shrink)
@@ -42,7 +42,7 @@ async def test_a_log_is_cut_only_beyond_the_sum_and_when_its_shard_is_idle(
         transaction.put(b"h row", bytes(MB // 2), blind=True)
         await transaction.commit()
 
-    monkeypatch.setattr(replica, "flush", noted)
+    monkeypatch.setattr(replica.flusher, "flush", noted)
     monkeypatch.setattr(space, "LOGS_TIMES_DATA", 0)
     try:
         for _ in range(6):
@@ -55,7 +55,7 @@ async def test_a_log_is_cut_only_beyond_the_sum_and_when_its_shard_is_idle(
         await watch.cut_idle_logs()
         assert not flushed, "busy"
         await watch.cut_idle_logs()
-        await until(lambda: replica.log_bytes < MB)
+        await until(lambda: replica.machine.log.size < MB)
         assert len(list(directory.shard(1).wal.glob("*.log"))) == 1
         await store.close()
         store = await open_store(directory, Config(), SystemClock(), blocking)

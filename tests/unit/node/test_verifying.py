@@ -78,8 +78,8 @@ async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: st
     await until(lambda: not any(one.metrics()["commit_marks"] for one in three.nodes.values()))  # intents are no rows
     replica = replica_of(three, node, 1)
     await verified(three, 1)  # whoever lags has the rows now
-    [(key, value), *_] = replica.engine.scan(*mvcc.versions_of(b"\x00", b"\xff"))
-    replica.engine.write(
+    [(key, value), *_] = replica.machine.engine.scan(*mvcc.versions_of(b"\x00", b"\xff"))
+    replica.machine.engine.write(
         [
             {
                 "changed": (key, value[:-1] + b"?"),
@@ -104,7 +104,7 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
     def handed_over() -> bool:
         for node in three.nodes.keys() - {other}:
             if (replica := replica_of(three, node, 1)).led_term:
-                replica.hand_over(other)
+                replica.group.hand_over(other)
         return any(one.state.id == 1 and one.leader == other for one in controller.shards())
 
     await until(handed_over)
@@ -139,9 +139,11 @@ async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Thr
     drive = Verification._drive
 
     async def drive_after_a_removal(self: Verification, replica: Replica, index: int) -> None:
-        if len(replica.members.voters) == 3:
-            assert replica.change_members(ConfChange((Change(ChangeKind.REMOVE, NodeId(replica.lead % 3 + 1)),)))
-            await until(lambda: len(replica.members.voters) == 2)
+        if len(replica.group.members.voters) == 3:
+            assert replica.group.change_members(
+                ConfChange((Change(ChangeKind.REMOVE, NodeId(replica.group.lead % 3 + 1)),))
+            )
+            await until(lambda: len(replica.group.members.voters) == 2)
         await drive(self, replica, index)
 
     monkeypatch.setattr(Verification, "_drive", drive_after_a_removal)
@@ -153,14 +155,14 @@ async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Thr
 async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Three):
     controller_node = await three.controller()
     replica = replica_of(three, controller_node.id, 1)
-    here, past = controller_node.id, Watch(ShardId(1), replica.applied)
+    here, past = controller_node.id, Watch(ShardId(1), replica.machine.applied)
     with pytest.raises(DatabaseError, match="applied already"):
         await ask(three, here, WATCH, past)
     first, second = Watch(ShardId(1), past.index + 20), Watch(ShardId(1), past.index + 21)  # beyond background work
     await ask(three, here, WATCH, first)
     await ask(three, here, WATCH, second)
     async with asyncio.timeout(10):
-        while replica.applied < second.index:
+        while replica.machine.applied < second.index:
             await asyncio.gather(*(replica_of(three, node, 1).drain() for node in three.nodes))  # any of them may lead
     with pytest.raises(DatabaseError, match="not kept"):
         await ask(three, here, TAKE, first)
@@ -174,7 +176,7 @@ async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch)
     monkeypatch.setattr("shardforge.node.controller.consistency_check.ARRIVE_SECONDS", 0.05)
 
     controller_node = await three.controller()
-    far = Watch(ShardId(1), replica_of(three, controller_node.id, 1).applied + 1000)
+    far = Watch(ShardId(1), replica_of(three, controller_node.id, 1).machine.applied + 1000)
     await ask(three, controller_node.id, WATCH, far)
     with pytest.raises(ConsensusError, match="has not applied"):
         await ask(three, controller_node.id, TAKE, far)

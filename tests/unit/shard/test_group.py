@@ -98,7 +98,7 @@ class Group:
                 return
 
     def value(self, node: int) -> bytes | None:
-        return mvcc.read(self.replica(node).engine, KEY, 1 << 40)
+        return mvcc.read(self.replica(node).machine.engine, KEY, 1 << 40)
 
     async def settled(self, value: bytes) -> None:
         await until(lambda: all(self.value(node) == value for node in self.hosts) or None)
@@ -131,7 +131,7 @@ async def test_three_replicas_hold_what_the_leader_acknowledged(group: Group):
     for number in range(1, 30):
         await group.write(number)
     await group.settled(b"29")
-    assert {r.lead for r in map(group.replica, (1, 2, 3))} == {group.replica(1).lead}
+    assert {r.group.lead for r in map(group.replica, (1, 2, 3))} == {group.replica(1).group.lead}
 
 
 @given_by(run, 1, 2, 3)
@@ -139,14 +139,14 @@ async def test_followers_apply_many_entries_with_one_write(group: Group):
     await group.write(1)
     leader = await group.leader()
     follower = next(group.replica(node) for node in group.hosts if group.replica(node) is not leader)
-    await until(lambda: follower.applied == leader.applied or None)
-    seen, write = list[int](), follower.engine.write
-    follower.engine.write = lambda batch: (seen.append(leader.applied), write(batch))[1]  # type: ignore[method-assign]
-    before = leader.applied
+    await until(lambda: follower.machine.applied == leader.machine.applied or None)
+    seen, write = list[int](), follower.machine.engine.write
+    follower.machine.engine.write = lambda batch: (seen.append(leader.machine.applied), write(batch))[1]  # type: ignore[method-assign]
+    before = leader.machine.applied
     for number in range(2, 42):
         await group.write(number)
     await group.settled(b"41")
-    assert leader.applied == follower.applied >= before + 40
+    assert leader.machine.applied == follower.machine.applied >= before + 40
     assert len(seen) < 40
 
 
@@ -157,10 +157,10 @@ async def test_who_is_about_to_read_an_entry_has_it_at_once(group: Group):
     follower = next(group.replica(node) for node in group.hosts if group.replica(node) is not leader)
     await group.write(2)
     applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    if follower.when_applied(leader.applied, lambda: applied.set_result(None)):
-        leader.tell_commits()
+    if follower.machine.when_applied(leader.machine.applied, lambda: applied.set_result(None)):
+        leader.group.tell_commits()
         await asyncio.wait_for(applied, 5)
-    assert follower.applied == leader.applied
+    assert follower.machine.applied == leader.machine.applied
 
 
 @given_by(run, 1, 2, 3)
@@ -168,17 +168,17 @@ async def test_who_asks_for_an_entry_while_the_engine_takes_no_writes_is_called_
     await group.write(1)
     await group.settled(b"1")
     leader = await group.leader()
-    node = next(node for node in group.hosts if node != leader.lead)
+    node = next(node for node in group.hosts if node != leader.group.lead)
     follower, asked, seen = group.replica(node), [], []
-    follower.engine.write_rate = lambda: asked.append(follower.applied) or 0.0
+    follower.machine.engine.write_rate = lambda: asked.append(follower.machine.applied) or 0.0
     group.fabric.isolate(NodeId(node))
     for number in range(2, 5):
         await group.write(number, among=set(group.hosts) - {node})
     group.fabric.cut.clear()
     await until(lambda: asked or None)  # the three entries are about to be written at once
-    amid = leader.applied - 1
-    assert follower.when_applied(amid, lambda: seen.append(follower.applied))
-    del follower.engine.write_rate
+    amid = leader.machine.applied - 1
+    assert follower.machine.when_applied(amid, lambda: seen.append(follower.machine.applied))
+    del follower.machine.engine.write_rate
     await group.settled(b"4")
     assert seen == [amid]
 
@@ -197,7 +197,7 @@ def test_a_node_is_at_rest_when_nothing_was_done_for_a_while() -> None:
 @given_by(run, 1, 2, 3)
 async def test_a_lost_leader_is_replaced_and_catches_up_when_it_is_back(group: Group):
     await group.write(1)
-    lost = int((await group.leader()).lead or 0)
+    lost = int((await group.leader()).group.lead or 0)
     group.crash(lost)
     for number in range(2, 40):
         await group.write(number)
@@ -219,7 +219,7 @@ async def test_a_mistake_in_one_replica_stops_that_one_alone(
 
     await group.write(1)
     leader, meta = await group.leader(), await group.leader(META_SHARD)
-    node = int(leader.lead or 0)
+    node = int(leader.group.lead or 0)
     group.expected = MistakeError
     monkeypatch.setattr(leader, where, fails)
     await until(lambda: leader.failure)
@@ -231,15 +231,15 @@ async def test_a_mistake_in_one_replica_stops_that_one_alone(
     outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
     meta.propose(Collect(()), outcome.set_result)
     assert await asyncio.wait_for(outcome, 5) is Outcome.APPLIED
-    applied = meta.applied
-    await until(lambda: group.replica(node, META_SHARD).applied >= applied or None)
+    applied = meta.machine.applied
+    await until(lambda: group.replica(node, META_SHARD).machine.applied >= applied or None)
 
 
 @given_by(run, 1, 2, 3)
 async def test_a_minority_acknowledges_nothing_and_its_lease_ends(group: Group):
     await group.write(1)
     old = await group.leader()
-    cut = int(old.lead or 0)
+    cut = int(old.group.lead or 0)
     others = {1, 2, 3} - {cut}
     group.fabric.isolate(NodeId(cut))
     outcomes: list[Outcome] = []
@@ -261,13 +261,13 @@ async def test_a_newcomer_gets_a_snapshot_then_a_vote(group: Group):
     newcomers = [s for s in initial_shards(1, []) if s.id != META_SHARD]
     group.open(2, newcomers)
     leader = await group.leader()
-    assert leader.change_members(ConfChange((Change(ChangeKind.ADD_LEARNER, 2),)))
+    assert leader.group.change_members(ConfChange((Change(ChangeKind.ADD_LEARNER, 2),)))
     await until(lambda: group.value(2) == b"9" or None)
-    assert group.replica(2).members.learners == (2,)
-    assert leader.change_members(ConfChange((Change(ChangeKind.ADD_VOTER, 2),)))
-    await until(lambda: group.replica(2).members.voters == (1, 2) or None)
+    assert group.replica(2).group.members.learners == (2,)
+    assert leader.group.change_members(ConfChange((Change(ChangeKind.ADD_VOTER, 2),)))
+    await until(lambda: group.replica(2).group.members.voters == (1, 2) or None)
     await group.write(10)
-    leader.hand_over(NodeId(2))
+    leader.group.hand_over(NodeId(2))
     await until(lambda: group.replica(2).led_term or None)
     await group.write(11, among={2})
     await group.settled(b"11")
@@ -277,12 +277,12 @@ async def test_a_newcomer_gets_a_snapshot_then_a_vote(group: Group):
 async def test_a_follower_behind_the_log_is_sent_the_whole_state(group: Group):
     await group.write(1)
     leader = await group.leader()
-    behind = next(node for node in (1, 2, 3) if node != leader.lead)
+    behind = next(node for node in (1, 2, 3) if node != leader.group.lead)
     group.fabric.isolate(NodeId(behind))
     others = {1, 2, 3} - {behind}
     for number in range(2, 60):
         await group.write(number, among=others)
-    await until(lambda: all(group.replica(n)._log.base_index > 30 for n in others) or None)
+    await until(lambda: all(group.replica(n).machine.log.base_index > 30 for n in others) or None)
     group.fabric.cut.clear()
     await group.settled(b"59")
     group.crash(behind)
@@ -318,14 +318,14 @@ async def test_crashes_and_cuts_lose_nothing_acknowledged(group: Group, *, seed:
 async def test_a_leader_says_what_its_own_log_has_before_a_majority_does(group: Group):
     await group.write(1)
     leader = await group.leader()
-    group.fabric.isolate(leader.lead)
+    group.fabric.isolate(leader.group.lead)
     stored: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     outcomes: list[Outcome] = []
     command = Commit(TxnId(2), Timestamp(2), leader.led_term, [(KEY, b"2")])
     leader.propose(command, outcomes.append, lambda: stored.set_result(None))
     await asyncio.wait_for(stored, 5)
     assert not outcomes
-    assert mvcc.read(leader.engine, KEY, 1 << 40) == b"1"
+    assert mvcc.read(leader.machine.engine, KEY, 1 << 40) == b"1"
     await until(lambda: outcomes or None)
     assert outcomes == [Outcome.UNKNOWN]
 
@@ -342,7 +342,7 @@ async def test_a_replica_made_anew_does_not_vote_before_it_has_a_state(group: Gr
     group.fabric.isolate(NodeId(1))
     fresh = group.replica(1)
     fresh.step(Message(MessageKind.VOTE, 1, 2, 99, 100, 98, context=b"transfer"))
-    assert fresh.term < 99
+    assert fresh.group.term < 99
 
 
 @given_by(run, 1)

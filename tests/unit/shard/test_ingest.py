@@ -53,11 +53,11 @@ async def send(group: Group, timestamp: int = 7) -> int:
 
 
 def rows(group: Group, node: int) -> int:
-    return sum(1 for _ in mvcc.scan(group.replica(node).engine, b"r", b"s", 1 << 40))
+    return sum(1 for _ in mvcc.scan(group.replica(node).machine.engine, b"r", b"s", 1 << 40))
 
 
 def left(group: Group, node: int) -> int:
-    return sum(1 for _ in group.replica(node).engine.scan(b"f", b"g"))
+    return sum(1 for _ in group.replica(node).machine.engine.scan(b"f", b"g"))
 
 
 @given_by(run, 1, 2, 3)
@@ -124,10 +124,10 @@ async def test_what_was_given_up_goes_with_its_span_and_is_not_linked(group):
 @given_by(run, 1)
 async def test_who_knew_that_there_was_no_row_learns_of_it(group):
     replica = await group.leader()
-    replica.cache.fill(KEYS[3], (0, None), replica.cache.writes)
+    replica.machine.cache.fill(KEYS[3], (0, None), replica.machine.cache.writes)
     count = await send(group)
     await ordered(group, Ingest(replica.led_term, FIRST, LAST, count))
-    assert replica.cache.get(KEYS[3]) is None
+    assert replica.machine.cache.get(KEYS[3]) is None
 
 
 async def prepare(group: Group, txn: TxnId) -> int:
@@ -140,7 +140,7 @@ async def prepare(group: Group, txn: TxnId) -> int:
 
 
 def intents(group: Group, node: int) -> int:
-    return sum(1 for _ in mvcc.intents(group.replica(node).engine, b"r", b"s"))
+    return sum(1 for _ in mvcc.intents(group.replica(node).machine.engine, b"r", b"s"))
 
 
 @given_by(run, 1, 2, 3)

@@ -49,14 +49,14 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(tmp_path
             await commit(store, {KEYS[0]: LARGE, KEYS[1]: b"beside"})
             await commit(store, {KEYS[1]: b"later"})
             replica = store.host.replicas[1]
-            entries = [data[1:] for _, _, data in replica._log.read(2, replica.last_index + 1)]
+            entries = [data[1:] for _, _, data in replica.machine.log.read(2, replica.group.last_index + 1)]
             commands = [command for data in filter(None, entries) for command in decode(data)]
             kinds = [type(command) for command in commands if not isinstance(command, Miss)]
             assert kinds == [Fragment] * 8 + [Assemble, Commit]
             assert max(map(len, entries)) < FRAGMENT_BYTES + 100
             shutil.copytree(live, copy)  # what a crash at this moment leaves
         assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
-        assert store.host.replicas[1].engine.first(*mvcc.FRAGMENTS) is None
+        assert store.host.replicas[1].machine.engine.first(*mvcc.FRAGMENTS) is None
         await store.close()
         blocking.close()
         directory.close()
@@ -74,8 +74,8 @@ async def test_a_snapshot_has_the_state_of_its_entry_while_a_thread_writes(tmp_p
 
         async def run(self, *arguments, **options):
             result = await super().run(*arguments, **options)
-            if self.replica is not None and (snapshot := self.replica._reader.snapshot()) is not None:
-                offered.append((snapshot.index, applied_of(self.replica.engine).index))
+            if self.replica is not None and (snapshot := self.replica.group.reader.snapshot()) is not None:
+                offered.append((snapshot.index, applied_of(self.replica.machine.engine).index))
             return result
 
     directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), Watching(2)
@@ -83,7 +83,7 @@ async def test_a_snapshot_has_the_state_of_its_entry_while_a_thread_writes(tmp_p
     blocking.replica = store.host.replicas[1]
     await commit(store, {KEYS[0]: LARGE})
     await commit(store, {KEYS[1]: b"later"})
-    after = blocking.replica._reader.snapshot()
+    after = blocking.replica.group.reader.snapshot()
     blocking.replica = None
     await store.close()
     blocking.close()
@@ -107,13 +107,13 @@ async def test_pieces_that_were_written_ahead_become_the_value_or_go(tmp_path: P
         directory.close()
 
     def pieces(led: Leader) -> int:
-        return len(list(led.replica.engine.keys(STUBS_END, AHEAD_END)))
+        return len(list(led.machine.engine.keys(STUBS_END, AHEAD_END)))
 
     async with shard() as led:
         term = led.term
         for number, part in enumerate(parts):
             await led.ordered(Fragment(term, b"name", number, part, target))
-        assert led.replica.engine.written_ahead(target, 3) is not None
+        assert led.machine.engine.written_ahead(target, 3) is not None
         if how != "left":
             written = Commit(TxnId(1), timestamp, term, [(KEYS[0], b"")])
             last = Assemble(b"name", 4 if how == "refused" else 3, 0, written)
@@ -140,11 +140,11 @@ async def test_a_crash_between_two_fragments_loses_no_piece_and_leaves_none(tmp_
             for number, part in enumerate(parts):
                 await led.ordered(Fragment(led.term, b"name", number, part, mvcc.version_key(KEYS[0], timestamp)))
                 if number == 1:
-                    await store.host.replicas[1].flush()
+                    await store.host.replicas[1].flusher.flush()
             await led.ordered(Assemble(b"name", 3, 0, Commit(TxnId(1), timestamp, led.term, [(KEYS[0], b"")])))
             shutil.copytree(live, copy)
         assert await version_of(led, KEYS[0], INFINITY) == (timestamp, b"".join(parts))
-        assert len(list(led.replica.engine.keys(STUBS_END, AHEAD_END))) == 3
+        assert len(list(led.machine.engine.keys(STUBS_END, AHEAD_END))) == 3
         await store.close()
         blocking.close()
         directory.close()

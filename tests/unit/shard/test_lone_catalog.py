@@ -114,7 +114,7 @@ async def test_damage_that_a_running_node_meets_is_mended_at_once(tmp_path: Path
         assert node.host is not None
         meta = node.host.meta
         spoil_catalog(tmp_path)
-        meta.engine.damage = DamageError("data is damaged: as the background reading found")  # type: ignore[misc]
+        meta.machine.engine.damage = DamageError("data is damaged: as the background reading found")  # type: ignore[misc]
         while node.host.meta is meta:
             await node.host.heard()
         while node.instance is None:  # noqa: ASYNC110 - nothing tells of it

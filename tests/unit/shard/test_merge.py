@@ -229,9 +229,9 @@ async def test_rows_and_locks_outlive_a_merge(store: LoneStore) -> None:
     assert await _get(store, LOW, HIGH) == [b"3", b"late"]
     left = store.host.find(ShardId(1))
     assert left is not None
-    assert mvcc.read(left.engine, HIGH, past) == b"2"
+    assert mvcc.read(left.machine.engine, HIGH, past) == b"2"
     assert store.host.whole, "the right one's replica counts no more"
-    assert load_rows(store.host.meta.engine)[ShardId(2)].ended
+    assert load_rows(store.host.meta.machine.engine)[ShardId(2)].ended
     assert store.metrics()["merges_total"] == 1
 
 
@@ -306,12 +306,12 @@ async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Lon
 async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore) -> None:
     await _put(store, (HIGH, b"2" * 1000))
     await settled(store)
-    before = load_rows(store.host.meta.engine)
+    before = load_rows(store.host.meta.machine.engine)
     with patch.object(shard_map, "MERGED_BYTES_MAX", 100), pytest.raises(QueryError, match="too large"):
         await _merge_them(store)
     with patch.object(shard_map, "COPY_SECONDS", 0), pytest.raises(ConsensusError, match="takes too long"):
         await _merge_them(store)
-    assert load_rows(store.host.meta.engine) == before
+    assert load_rows(store.host.meta.machine.engine) == before
     await _put(store, (HIGH, b"3"))
     assert len(store.router.shards) == 3
     for shard in (0, 2):
@@ -349,7 +349,7 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
             for replica in (left, right):
                 await former.ask(replica.id, ORDER, (replica.id, BeginMerge(MERGE_ATTEMPT)))
             await former.write([row_of(left.descriptor), row])
-            pairs = list(right.engine.scan(b"v" + before.span.start, b"v" + before.span.end))
+            pairs = list(right.machine.engine.scan(b"v" + before.span.start, b"v" + before.span.end))
             commands = [
                 (right, Seal(MERGE_ATTEMPT, sealed=True)),
                 (left, Absorb(MERGE_ATTEMPT, before.span, first=True, pairs=pairs)),
@@ -359,7 +359,7 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
                 await former.ask(replica.id, ORDER, (replica.id, command))
         if flushed:
             for replica in store.host.replicas:
-                await replica.flush()
+                await replica.flusher.flush()
         await store.kill()
 
     async def second() -> None:
@@ -370,7 +370,7 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
         assert await _get(store, LOW, HIGH) == [b"1", b"3" if step == "whole" else b"2"]
         await _put(store, (HIGH, b"4"))
         assert await _get(store, HIGH) == [b"4"]
-        assert load_rows(store.host.meta.engine)[ShardId(2)].ended == ended
+        assert load_rows(store.host.meta.machine.engine)[ShardId(2)].ended == ended
         if not ended:
             await _merge_them(store)
             assert await _get(store, LOW, HIGH) == [b"1", b"4"]

@@ -50,7 +50,7 @@ async def turn_of_two_shards(folder: Path) -> AsyncIterator[Turn]:
         await write(store, {A: b"1"})
         await write(store, {B: b"1"})
         replicas = store.host.replicas[1:]
-        disk.file = replicas[0]._log._descriptor
+        disk.file = replicas[0].machine.log._descriptor
         yield Turn(replicas, [replica.ordered(Collect(())) for replica in replicas], *await disk.held)
     finally:
         await store.close()
@@ -68,14 +68,14 @@ async def test_one_hand_over_has_both_logs_and_nothing_is_applied_before_its_end
         await iterations()
         early = [outcome.done() for outcome in turn.outcomes]
         turn.end_syncs({})
-        assert {replica._log._descriptor for replica in turn.replicas} <= set(turn.files)
+        assert {replica.machine.log._descriptor for replica in turn.replicas} <= set(turn.files)
         assert early == [False, False]
         assert [outcome.result() for outcome in turn.outcomes] == [Outcome.APPLIED] * 2, "in the same pass"
 
 
 async def test_a_failed_sync_stops_only_its_own_replica(tmp_path: Path) -> None:
     async with turn_of_two_shards(tmp_path) as turn:
-        turn.end_syncs({turn.replicas[0]._log._descriptor: OSError(errno.EIO, "Input/output error")})
+        turn.end_syncs({turn.replicas[0].machine.log._descriptor: OSError(errno.EIO, "Input/output error")})
         assert await asyncio.gather(*turn.outcomes) == [Outcome.UNKNOWN, Outcome.APPLIED]
 
 

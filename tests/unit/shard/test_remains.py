@@ -68,7 +68,7 @@ async def fill(path: Path, config: Config | None = None, *, crash: bool = False)
     async with running(live, config) as store:
         for key in KEYS:
             await write(store, key, b"row " + key)
-        while config is SHORT_LOG and replica_of(store)._log.base_index <= FIRST:  # it is cut behind a flush
+        while config is SHORT_LOG and replica_of(store).machine.log.base_index <= FIRST:  # it is cut behind a flush
             await write(store, KEYS[-1], ROWS[-1])
         if crash:
             shutil.copytree(live, path, dirs_exist_ok=True, ignore=shutil.ignore_patterns("live"))
@@ -140,7 +140,7 @@ async def three_files(path: Path) -> list[Path]:
     """A shard with a short log. Its data files: a compacted one, and two of level 0 with one row each."""
     shard = await fill(path, SHORT_LOG)
     async with running(path) as store:
-        engine = replica_of(store).engine
+        engine = replica_of(store).machine.engine
         engine.flush()
         engine.compact(b"", b"\xff" * 8)
         await write(store, KEYS[0], ROWS[0])

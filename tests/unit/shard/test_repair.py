@@ -30,18 +30,20 @@ def flip(path: Path, at: int) -> None:
 async def test_a_leader_gets_its_data_from_another_node_and_goes_on_leading(group: Group):
     await group.write(1)
     leader = await group.leader()
-    term, key = leader.led_term, next(iter(leader.engine.pairs.keys()))
-    leader.engine.spoiled = frozenset((key,))
+    term, key = leader.led_term, next(iter(leader.machine.engine.pairs.keys()))
+    leader.machine.engine.spoiled = frozenset((key,))
     with pytest.raises(DamageError):
-        leader.engine.get(key)
+        leader.machine.engine.get(key)
     for number in range(2, 40):
         await group.write(number)
     await until(lambda: leader.damage is None or None)
-    assert leader.engine.get(key) is not None
+    assert leader.machine.engine.get(key) is not None
     assert leader.led_term == term
     await group.write(40)
     await group.settled(b"40")
-    assert [dict(group.replica(node).engine.pairs) for node in (2, 3)] == [dict(group.replica(1).engine.pairs)] * 2
+    assert [dict(group.replica(node).machine.engine.pairs) for node in (2, 3)] == [
+        dict(group.replica(1).machine.engine.pairs)
+    ] * 2
 
 
 @given_by(run, 1, 2, 3)
@@ -49,7 +51,7 @@ async def test_commits_that_rest_on_damaged_data_are_told_what_became_of_them(gr
     await group.write(1)
     leader = await group.leader()
     term = leader.led_term
-    leader.engine.spoiled, leader.engine.compacted_damage = frozenset((mvcc.APPLIED_KEY,)), True
+    leader.machine.engine.spoiled, leader.machine.engine.compacted_damage = frozenset((mvcc.APPLIED_KEY,)), True
     outcomes: list[Outcome] = []
     anchor = TxnId(99)
     for number in range(2, 9):
@@ -69,9 +71,9 @@ async def test_a_damaged_log_begins_anew_behind_the_data(group: Group):
         await group.write(number)
     leader = await group.leader()
     term = leader.led_term
-    leader._log.damage = DamageError("the log is damaged")
+    leader.machine.log.damage = DamageError("the log is damaged")
     await until(lambda: leader.damage is None or None)
-    assert leader.first_index > 3
+    assert leader.group.first_index > 3
     assert leader.led_term == term
     await group.write(4)
     await group.settled(b"4")
@@ -83,9 +85,9 @@ async def test_a_replica_whose_repair_takes_long_counts_as_damaged(group: Group,
     monkeypatch.setattr(Repair, "_fetched", lambda self: asyncio.Event().wait())
     await group.write(1)
     leader = await group.leader()
-    leader.engine.spoiled = frozenset((KEY,))
+    leader.machine.engine.spoiled = frozenset((KEY,))
     with pytest.raises(DamageError):
-        leader.engine.get(KEY)
+        leader.machine.engine.get(KEY)
     host = group.hosts[leader._with.node]
     assert leader.id not in host.damaged()
     await until(lambda: leader.id in host.damaged() or None)
@@ -98,11 +100,11 @@ async def test_a_snapshot_ends_the_repair_of_a_follower_that_fell_behind(
     await group.write(1)
     await group.settled(b"1")
     leader = await group.leader()
-    node = next(node for node in group.hosts if node != leader.lead)
+    node = next(node for node in group.hosts if node != leader.group.lead)
     follower, told = group.replica(node), []
     monkeypatch.setattr(follower.files, "tell", told.append)
     monkeypatch.setattr(Repair, "_fetched", lambda self: asyncio.Event().wait())  # as for an entry that is skipped
-    follower.engine.damage = DamageError("a block is damaged")
+    follower.machine.engine.damage = DamageError("a block is damaged")
     await until(lambda: follower.repair.needs_log or None)
     group.fabric.isolate(NodeId(node))
     for number in range(2, 60):

@@ -255,10 +255,10 @@ def test_a_restart_finds_everything_and_cuts_its_log(tmp_path):
             for number in range(first, first + 40):
                 await write(store, {A: b"%d" % number, B: b"%d" % number})
             replica = store.router.shard_of(A).leader.replica
-            await replica.flush()
+            await replica.flusher.flush()
             await replica.drain()
             await asyncio.sleep(0)
-            assert replica._log.base_index > first, "the log is cut behind the flush"
+            assert replica.machine.log.base_index > first, "the log is cut behind the flush"
             return store.oracle.last
         finally:
             await store.close()
@@ -280,8 +280,8 @@ def test_a_span_that_is_emptied_after_much_work_is_followed_by_a_flush(tmp_path,
             with patch.object(replica.compactions, "want"):  # a compaction flushes too, whenever its thread runs
                 await store.coordinator.clear([(A, A + b"\0")], 0)
                 await replica.drain()
-            await replica._flushing.settled()
-            engine = replica.engine
+            await replica.flusher.wait_until_idle()
+            engine = replica.machine.engine
             return engine._flushed == engine._cleared == 1
         finally:
             await store.close()
@@ -296,12 +296,12 @@ async def test_an_engine_that_takes_no_writes_stops_commits_and_nothing_else(tmp
     data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
     store = await open_store(data, Config(), SystemClock(), blocking)
     await write(store, {A: b"before"})
-    engine = store.router.shard_of(A).leader.replica.engine
+    engine = store.router.shard_of(A).leader.machine.engine
     triggers = {"level0_file_num_compaction_trigger": "9", "level0_slowdown_writes_trigger": "1"}
     engine._database.set_options({**triggers, "level0_stop_writes_trigger": "1"})
     engine.flush()
     assert engine.write_rate() == 0
-    room = store.router.shard_of(A).leader.replica.room
+    room = store.router.shard_of(A).leader.machine.room
     with patch.object(room, "wait", wraps=room.wait) as waiting_for_room:
         commit = asyncio.create_task(write(store, {A: b"after"}))
         await until(lambda: commit.done() or waiting_for_room.called)
@@ -328,13 +328,13 @@ async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everythin
 
     with monkeypatch.context() as broken:
         broken.setattr(RocksEngine, "flush", fail)
-        await replica.flush()
+        await replica.flusher.flush()
     assert isinstance(replica.failure, EngineError)
-    assert not replica.is_leader, "who asks for the leader is sent to one that works"
+    assert not replica.group.is_leader, "who asks for the leader is sent to one that works"
     async with asyncio.timeout(10):
         while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-    assert mvcc.version_at(again.engine, A, INFINITY).value == b"kept"
+    assert mvcc.version_at(again.machine.engine, A, INFINITY).value == b"kept"
     await write(store, {A: b"again"})
     assert store.router.shard_of(A).leader.replica is again
     await store.close()
@@ -365,24 +365,24 @@ async def test_writes_go_on_when_a_compaction_has_met_damage(tmp_path):
     for number in range(2):
         values = random.Random(number)
         await write(store, {small: b"before", large: values.randbytes(20_000), spoiled: values.randbytes(20_000)})
-        await replica.flush()
+        await replica.flusher.flush()
     await write(store, {small: b"newest"})
-    for path in replica.engine.path.glob("*.sst"):
+    for path in replica.machine.engine.path.glob("*.sst"):
         content = bytearray(path.read_bytes())
         content[30_000] ^= 1
         path.write_bytes(content)
-    replica.engine.compact(b"", b"w")
+    replica.machine.engine.compact(b"", b"w")
     with pytest.raises(DamageError):
-        replica.engine.write_rate()
-    reader = replica.engine.snapshot()
+        replica.machine.engine.write_rate()
+    reader = replica.machine.engine.snapshot()
     async with asyncio.timeout(10):
         await write(store, {large: b"after"})
         await write(store, {large: b"and again"})
     assert replica.failure is None
     assert replica.damage is not None, "another replica is to take its place"
-    assert mvcc.version_at(replica.engine, large, INFINITY).value == b"and again"
+    assert mvcc.version_at(replica.machine.engine, large, INFINITY).value == b"and again"
     assert (
-        mvcc.version_at(replica.engine, small, INFINITY).value
+        mvcc.version_at(replica.machine.engine, small, INFINITY).value
         == mvcc.version_at(reader, small, INFINITY).value
         == b"newest"
     )
@@ -397,11 +397,11 @@ async def test_an_engine_that_a_compaction_stopped_gets_from_the_log_what_was_on
     replica = store.router.shard_of(A).leader.replica
     first, second, third = (A + bytes((number,)) for number in range(3))
     await write(store, {first: b"flushed"})
-    await replica.flush()
+    await replica.flusher.flush()
     await write(store, {second: b"only in memory"})
-    replica.engine.spoiled, replica.engine.compacted_damage = frozenset((b"spoiled",)), True
+    replica.machine.engine.spoiled, replica.machine.engine.compacted_damage = frozenset((b"spoiled",)), True
     await write(store, {third: b"after"})
-    found = [mvcc.version_at(replica.engine, key, INFINITY).value for key in (first, second, third)]
+    found = [mvcc.version_at(replica.machine.engine, key, INFINITY).value for key in (first, second, third)]
     assert found == [b"flushed", b"only in memory", b"after"]
     await store.close()
     blocking.close()
@@ -433,7 +433,7 @@ async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp
     async with asyncio.timeout(10):
         while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-    assert mvcc.version_at(again.engine, A, INFINITY).value in (b"kept", b"lost, or not")
+    assert mvcc.version_at(again.machine.engine, A, INFINITY).value in (b"kept", b"lost, or not")
     await store.close()
     blocking.close()
     data.close()
@@ -449,7 +449,7 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
     async def test() -> None:
         tasks = Tasks()
         attempts = reopening.Reopener(SystemClock(), tasks, reopen, lambda replica, damage: given_up.append(damage))
-        replica = SimpleNamespace(id=1, only_copy=False)
+        replica = SimpleNamespace(id=1, group=SimpleNamespace(only_copy=False))
         attempts.consider(replica, AssertionError("our mistake"))
         assert not tasks._running
         attempts.consider(replica, StorageError("could not write the log"))
@@ -471,7 +471,7 @@ async def test_a_replica_is_closed_once_whoever_asks_and_whoever_is_cancelled(tm
     first.cancel()
     await asyncio.gather(replica.close(), replica.close())
     assert first.cancelled()
-    assert replica.cache not in replica._with.cache_memory._caches
+    assert replica.machine.cache not in replica._with.cache_memory._caches
     await store.close()
     blocking.close()
     data.close()

@@ -20,7 +20,7 @@ from shardforge.shard.disk.bootstrap import add_shards, open_shards
 from shardforge.shard.disk.files import DiskFiles, MemoryFiles, Shelf
 from shardforge.shard.disk.split import Division, division
 from shardforge.shard.log.consensus import FIRST, membership_of
-from shardforge.shard.state.command import BeginMerge, Commit, Outcome, Split, applied_of, encode
+from shardforge.shard.state.command import BeginMerge, Commit, Outcome, Split, applied_of, decode, encode, split_in
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.storage import mvcc
@@ -75,40 +75,51 @@ async def _split(store: LoneStore, shard: int = 1, at: bytes = CUT) -> ShardId:
 # ---- what a Split makes of a shard -------------------------------------------------------------------
 
 
-def _data(at: bytes = CUT, epoch: int = 2, term: int = 4, merge_attempt: int = 3) -> bytes:
-    return encode([Split(CHILD, at, epoch, NODE, term, merge_attempt)])
+def _command(at: bytes = CUT, epoch: int = 2, term: int = 4, merge_attempt: int = 3) -> Split:
+    return Split(CHILD, at, epoch, NODE, term, merge_attempt)
+
+
+def test_a_split_is_recognized_however_its_entry_is_encoded() -> None:
+    split, stored = _command(), encode([_command()])
+    assert stored == bytes.fromhex("91970a02c40368002002010403"), "logs of earlier releases hold these bytes"
+    with_a_further_field = msgspec.msgpack.encode([[10, *msgspec.structs.astuple(split), 0]])
+    with_a_wide_header = b"\xdc\x00\x01" + stored[1:]
+    for data in (stored, with_a_further_field, with_a_wide_header):
+        assert split_in(decode(data)) == split
+    assert split_in([BeginMerge(1)]) is None
+    assert split_in([]) is None
 
 
 def test_a_split_cuts_the_span_and_raises_the_epoch() -> None:
-    found = division(PARENT, MEMBERS, _data(), 4, 3)
+    found = division(PARENT, MEMBERS, _command(), 4, 3)
     assert found is not None
     assert (found.parent.span, found.parent.epoch) == (Span(b"", CUT), 2)
     assert found.child == ShardDescriptor(CHILD, Span(CUT, b"s"), 2, (1, 2, 3))
 
 
 @pytest.mark.parametrize(
-    ("data", "term", "members"),
+    ("split", "term", "members"),
     [
-        (_data(epoch=1), 4, MEMBERS),
-        (_data(epoch=3), 4, MEMBERS),
-        (_data(), 5, MEMBERS),
-        (_data(merge_attempt=2), 4, MEMBERS),
-        (_data(at=b""), 4, MEMBERS),
-        (_data(at=b"s"), 4, MEMBERS),
-        (_data(), 4, ConfState(voters=(1, 2, 3), voters_outgoing=(1,))),
+        (_command(epoch=1), 4, MEMBERS),
+        (_command(epoch=3), 4, MEMBERS),
+        (_command(), 5, MEMBERS),
+        (_command(merge_attempt=2), 4, MEMBERS),
+        (_command(at=b""), 4, MEMBERS),
+        (_command(at=b"s"), 4, MEMBERS),
+        (_command(), 4, ConfState(voters=(1, 2, 3), voters_outgoing=(1,))),
     ],
 )
-def test_a_split_of_another_state_is_refused(data: bytes, term: int, members: ConfState) -> None:
-    assert division(PARENT, members, data, term, 3) is None
+def test_a_split_of_another_state_is_refused(split: Split, term: int, members: ConfState) -> None:
+    assert division(PARENT, members, split, term, 3) is None
     meta = msgspec.structs.replace(PARENT, id=ShardId(0))
-    assert division(meta, MEMBERS, _data(), 4, 3) is None
+    assert division(meta, MEMBERS, _command(), 4, 3) is None
 
 
 # ---- files -------------------------------------------------------------------------------------------
 
 
 def _division() -> Division:
-    found = division(PARENT, MEMBERS, _data(), 4, 3)
+    found = division(PARENT, MEMBERS, _command(), 4, 3)
     assert found is not None
     return found
 
@@ -191,8 +202,8 @@ async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(stor
     parent, child, _ = (store.host.find(ShardId(n)) for n in (1, CHILD, 0))
     assert parent is not None
     assert child is not None
-    assert mvcc.read(child.engine, HIGH, past) == b"2"
-    assert not list(parent.engine.scan(b"v" + CUT, b"w"))
+    assert mvcc.read(child.machine.engine, HIGH, past) == b"2"
+    assert not list(parent.machine.engine.scan(b"v" + CUT, b"w"))
     assert child.led_term == FIRST
     await _put(store, (LOW, b"5"), (HIGH, b"6"))
     await _split(store, CHILD, b"h\x00\x31")
@@ -242,7 +253,7 @@ async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(sto
     await settled(store)
     with pytest.raises(ConsensusError):
         await former.ask(PARENT.id, CUTTING, (PARENT.id, attempt, CUT, CHILD))
-    spans = {row.id: row.span for row in load_rows(store.host.meta.engine).values()}
+    spans = {row.id: row.span for row in load_rows(store.host.meta.machine.engine).values()}
     assert spans == {replica.id: replica.descriptor.span for replica in store.host.replicas}
     assert (CHILD in spans) == cut
 
@@ -285,7 +296,7 @@ def test_a_replay_comes_to_the_same_state(flushed: bool) -> None:
         parent = store.host.find(ShardId(1))
         assert parent is not None
         if flushed:
-            await parent.flush()
+            await parent.flusher.flush()
         await store.drain()
         await store.kill()
 
@@ -298,7 +309,7 @@ def test_a_replay_comes_to_the_same_state(flushed: bool) -> None:
         ]
         parent = store.host.find(ShardId(1))
         assert parent is not None
-        assert not list(parent.engine.scan(b"v" + CUT, b"w"))
+        assert not list(parent.machine.engine.scan(b"v" + CUT, b"w"))
         await store.kill()
 
     asyncio.run(first())

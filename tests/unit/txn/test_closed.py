@@ -14,7 +14,7 @@ SHARD = ShardId(1)
 @given_by(on_store)
 async def test_everything_given_is_closed_when_nothing_is_under_way(store):
     last = await store.oracle.next()
-    applied = {replica.id: replica.applied for replica in store.host.replicas}
+    applied = {replica.id: replica.machine.applied for replica in store.host.replicas}
     assert await closed_now(store.services) == Closed(last, applied, last)
 
 

@@ -38,7 +38,7 @@ class Table:
         await self.store.membership.renew()
 
     def versions(self):
-        return [key for key, _ in self.shard.replica.engine.scan(*mvcc.versions_of(b"", b"\xff"))]
+        return [key for key, _ in self.shard.machine.engine.scan(*mvcc.versions_of(b"", b"\xff"))]
 
     async def collected(self):
         """The versions that are left when nothing more is due."""

@@ -63,7 +63,7 @@ def stored(store: Store, timestamp: Timestamp) -> State:
     found: State = {}
     for leader in store.services.leaders.led.values():
         span = leader.descriptor.span
-        versions = mvcc.scan(leader.replica.engine, span.start, span.end, timestamp)
+        versions = mvcc.scan(leader.machine.engine, span.start, span.end, timestamp)
         found.update((key, value) for key, _, value in versions)
     return found
 
@@ -191,7 +191,7 @@ def test_remembered_deletions_go_when_no_backup_asks_for_them() -> None:
         await collected(store)
 
         def remembered() -> int:
-            engines = [leader.replica.engine for leader in store.services.leaders.led.values()]
+            engines = [leader.machine.engine for leader in store.services.leaders.led.values()]
             return sum(len(list(engine.scan(*mvcc.deletions_span(b"", b"\xff")))) for engine in engines)
 
         assert remembered() == ROWS

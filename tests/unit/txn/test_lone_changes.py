@@ -31,7 +31,7 @@ A, B = b"h\x00\x00a", b"h\x00\x00b"
 def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
         store = await open_store(None, Config(), SystemClock(), Inline())
-        store.services.leaders.compute = lambda change, draft: change(draft)
+        store.services.leaders.sql.compute = lambda change, draft: change(draft)
         try:
             await test(store)
             assert (store.metrics()["locks_held"], store.metrics()["commit_marks"]) == (0, 0)
@@ -62,10 +62,10 @@ def send(
 @given_by(on_store)
 async def test_changes_of_one_row_share_an_entry_and_keep_their_versions(store: LoneStore) -> None:
     leader = store.router.shard_of(A).leader
-    before, noted = leader.replica.applied, []
+    before, noted = leader.machine.applied, []
     leader.listeners.append(SimpleNamespace(note=lambda keys, timestamp: noted.append((keys, timestamp))))
     made = await asyncio.gather(*(send(store, A) for _ in range(3)))
-    assert leader.replica.applied == before + 1
+    assert leader.machine.applied == before + 1
     first, second, third = (one.timestamp for one in made)
     assert [mvcc.read(leader.engine, A, at) for at in (first, second, third)] == [b"x", b"xx", b"xxx"]
     assert [(one.since, one.version) for one in leader.garbage] == [(second, first), (third, second)]
@@ -78,10 +78,10 @@ async def test_a_change_waits_for_the_batch_that_has_its_row(store: LoneStore) -
         return append(draft).ljust(CHANGE_BYTES_MAX - 1000)
 
     replica = store.router.shard_of(A).leader.replica
-    before = replica.applied
+    before = replica.machine.applied
     made = await asyncio.gather(*(send(store, A, large) for _ in range(12)))
     assert [len(one.result.strip()) for one in made] == list(range(1, 13))
-    assert replica.applied == before + 3
+    assert replica.machine.applied == before + 3
 
 
 @given_by(on_store)
@@ -153,11 +153,11 @@ async def test_a_declined_change_leaves_nothing_and_spares_its_batch(store: Lone
 @given_by(on_store)
 async def test_confirmed_receipts_go_without_entries_of_their_own(store: LoneStore) -> None:
     leader = store.router.shard_of(A).leader
-    before = leader.replica.applied
+    before = leader.machine.applied
     for _ in range(20):
         await asyncio.gather(send(store, A), send(store, B))
     assert (len(mvcc.receipts(leader.engine)), len(leader.receipts.answers)) == (1, 2)
-    assert leader.replica.applied == before + 20
+    assert leader.machine.applied == before + 20
 
 
 @pytest.mark.interpreted

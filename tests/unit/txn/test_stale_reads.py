@@ -176,7 +176,7 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
         await run(writer, "DROP TABLE t")
         host = node.host
         assert host is not None
-        await until(lambda: any(replica.gc_threshold for replica in host.replicas))
+        await until(lambda: any(replica.machine.gc_threshold for replica in host.replicas))
         assert await refused(reader, "SELECT count(*) FROM t") == "72000"
         assert await refused(reader, "SELECT 1") == "25P02"
         await run(reader, "ROLLBACK")
@@ -222,7 +222,7 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
 async def test_sessions_go_on_when_their_node_becomes_the_controller(
     _writer: Session, reader: Session, controller: Node, node: Node
 ):
-    controller.host.meta.hand_over(node.id)
+    controller.host.meta.group.hand_over(node.id)
     await until(lambda: node.controller)
     await run(session_of(node), "INSERT INTO t VALUES (100, 0)")
     await caught_up(stale_reads_of(node), "bounded")

@@ -54,7 +54,7 @@ def intents(node: Node) -> int:
     return sum(
         1
         for one in leaders(node)
-        for _ in mvcc.intents(one.replica.engine, one.descriptor.span.start, one.descriptor.span.end)
+        for _ in mvcc.intents(one.machine.engine, one.descriptor.span.start, one.descriptor.span.end)
     )
 
 

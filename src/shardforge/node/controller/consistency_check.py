@@ -159,9 +159,9 @@ class Verification:
 
         def keep() -> None:
             if not kept.state.done():
-                kept.state.set_result(replica.engine.snapshot())
+                kept.state.set_result(replica.machine.engine.snapshot())
 
-        if not replica.when_applied(wanted.index, keep):
+        if not replica.machine.when_applied(wanted.index, keep):
             raise StorageError(f"entry {wanted.index} is applied already", "55000")
         self._let_go(wanted.shard)
         self._kept[wanted.shard] = kept
@@ -190,27 +190,27 @@ class Verification:
     # ---- the leader's part --------------------------------------------------------------------------
 
     async def _compare(self, replica: Replica) -> dict[str, Any]:
-        nodes = sorted(nodes_of(replica.members))
+        nodes = sorted(nodes_of(replica.group.members))
         wanted = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
         for ahead in AHEAD:
-            wanted = Watch(replica.id, replica.last_index + ahead)
+            wanted = Watch(replica.id, replica.group.last_index + ahead)
             asked = [self._calls.to(node, WATCH, wanted) for node in nodes]
             answers = await asyncio.gather(*map(_outcome, asked))
             failed = {node: one for node, one in zip(nodes, answers, strict=True) if isinstance(one, DatabaseError)}
             if not any(error.sqlstate == "55000" for error in failed.values()):
                 break
         await self._drive(replica, wanted.index)
-        living = sorted(nodes_of(replica.members).intersection(nodes) - failed.keys())
+        living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
         digests = [self._calls.to(node, TAKE, wanted) for node in living]
         taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
-        members = nodes_of(replica.members)  # a replica that has moved away meanwhile may never get the entry
+        members = nodes_of(replica.group.members)  # a replica that has moved away meanwhile may never get the entry
         return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
 
     async def _drive(self, replica: Replica, index: int) -> None:
         """Fill the log with entries that do nothing, up to `index`. Raises ConsensusError: this node leads no more."""
         term = replica.led_term
-        while replica.applied < index:
+        while replica.machine.applied < index:
             if not term or replica.led_term != term:
                 raise ConsensusError(f"shard {replica.id} has another leader now", hint="Try again in a moment.")
             await replica.drain()

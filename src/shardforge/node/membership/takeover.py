@@ -97,7 +97,7 @@ class Claimant:
     async def begin(self) -> bool:
         """Look whether another process is this node. Return whether this one holds the id, or has to `take_over`."""
         meta = self._host.find_meta()
-        if not self._claims.holds and meta is not None and meta.alone and self._home == self._peering.address():
+        if not self._claims.holds and meta is not None and meta.group.alone and self._home == self._peering.address():
             await self.check(seeds=False)  # the only voter would serve at once, and nobody could refuse it
         if self.resume() or not self._record.settled:
             return self._claims.holds
@@ -129,7 +129,7 @@ class Claimant:
         )
         self._host.floors = floors
         for replica in self._host.replicas:
-            renew_promise(replica.raft, self._clock.monotonic_ns() // 1000)
+            renew_promise(replica.group.raft, self._clock.monotonic_ns() // 1000)
         self._use_addresses(testimonies)
         self._hold()
         log.info("node %d has moved from %s to %s", self._node, self._home, self._peering.address())
@@ -187,7 +187,9 @@ class Claimant:
 
     def _has_entry(self, shard: ShardId, term: int, index: int) -> bool:
         replica = self._host.find(shard)
-        return replica is not None and (index <= replica.commit_index or replica.raft.log.matches(index, term))
+        return replica is not None and (
+            index <= replica.group.commit_index or replica.group.raft.log.matches(index, term)
+        )
 
     def _use_addresses(self, testimonies: dict[str, Testimony]) -> None:
         """Witnesses that do not hold their ids tell their addresses when they take over."""

@@ -55,11 +55,11 @@ def accounts_of(host: Host, about: NodeId) -> list[Account]:
     """How far each replica of a host has come, and what its leaders count on from a node."""
     accounts = []
     for replica in host.replicas:
-        raft, floor = replica.raft, host.floors.get(replica.id)
-        match = replica.followers().get(about, 0) if replica.is_leader else 0
+        raft, floor = replica.group.raft, host.floors.get(replica.id)
+        match = replica.group.followers().get(about, 0) if replica.group.is_leader else 0
         term, last = max(raft.term, floor.term if floor else 0), (raft.log.last_term, raft.log.last_index)
         counted = raft.log.term(match) or 0, match
-        accounts.append(Account(replica.id, replica.members, replica.applied, term, last, counted))
+        accounts.append(Account(replica.id, replica.group.members, replica.machine.applied, term, last, counted))
     return accounts
 
 

@@ -28,13 +28,14 @@ from shardforge.storage.past_damage import Gap
 
 if TYPE_CHECKING:
     from shardforge.shard.calls.replies import Later
-    from shardforge.shard.leader.leader import Leader
 
 A_co = TypeVar("A_co", bound="Answer", covariant=True)
+L = TypeVar("L")
+"""The leader that a handler gets. Its class lies in a higher layer."""
 
 Handled: TypeAlias = "A_co | Later[A_co] | Coroutine[Any, Any, A_co]"
 """What a handler returns: the answer, one that a callback will give, or work that needs a task."""
-Handler: TypeAlias = "Callable[[Leader, Any], Handled[Any]]"
+Handler: TypeAlias = "Callable[[L, Any], Handled[Any]]"
 
 
 class MovedError(ConsensusError):
@@ -48,7 +49,7 @@ class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):
     """A call that needs no locks. A new leader answers it during its reclaim."""
 
     @classmethod
-    def answered_by(cls, handler: Callable[[Leader, Self], Handled[A_co]]) -> tuple[type, Handler]:
+    def answered_by(cls, handler: Callable[[L, Self], Handled[A_co]]) -> tuple[type, Handler[L]]:
         """Pair this kind with its handler, so that mypy checks what that takes and gives."""
         return cls, handler
 

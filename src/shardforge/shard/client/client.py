@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import Bounds, NodeId, ShardId, Timestamp, TxnId
@@ -20,25 +20,15 @@ from shardforge.rpc.calls import pack, unpack
 from shardforge.rpc.refusals import decode_error
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.waiting import Signal
-from shardforge.shard.calls.messages import (
-    Answer,
-    Call,
-    Close,
-    Location,
-    Moved,
-    MovedError,
-    Working,
-)
+from shardforge.shard.calls.messages import Answer, Call, Close, Location, Moved, MovedError, Working
 from shardforge.shard.calls.replies import Awaited, Later, Reply
+from shardforge.shard.client.door import Door
 from shardforge.shard.client.router import Router
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
 from shardforge.shard.transport.wire import ANSWERS, METHOD, Returned, decode, encode
-
-if TYPE_CHECKING:
-    from shardforge.shard.leader.local import LocalLeader
 
 A = TypeVar("A", bound=Answer)
 
@@ -66,12 +56,7 @@ class Shard:
     """The handle of a shard under one leader, or of a span while no leader is known."""
 
     def __init__(
-        self,
-        client: ShardClient,
-        descriptor: ShardDescriptor,
-        age: int,
-        node: int = 0,
-        local: LocalLeader | None = None,
+        self, client: ShardClient, descriptor: ShardDescriptor, age: int, node: int = 0, local: Door | None = None
     ) -> None:
         self.id = descriptor.id
         self.descriptor = descriptor
@@ -82,7 +67,7 @@ class Shard:
         self.tenure = age if node else 0
         self.local = local
         """The door to the leader, if that is in this process."""
-        self.leader = None if local is None else local.leader
+        self.leader = None if local is None else local.applied
         self.retired = False
         self.answered: list[TxnId] = []
         """The lone changes that the next one confirms."""
@@ -115,7 +100,7 @@ class Shard:
         leader = self.leader
         if leader is None:
             return RemoteCall(self._client, self, call).begin().then(reply)
-        outcome = leader.leaders.begin(leader, call)
+        outcome = leader.begin(call)
         if isinstance(outcome, Later):
             return outcome.then(reply)
         reply(outcome)
@@ -126,7 +111,7 @@ class Shard:
         leader = self.leader
         if leader is None:
             return await RemoteCall(self._client, self, call).begin().wait()
-        answer = leader.leaders.answer(leader, call)  # what has to wait does so in the caller's coroutine
+        answer = leader.answer(call)  # what has to wait does so in the caller's coroutine
         if isinstance(answer, Later):
             return await answer.wait()
         return answer if isinstance(answer, Answer) else await answer
@@ -139,9 +124,9 @@ class Shard:
         if leader is not None:
             return leader if leader.reads_at(timestamp) else None
         copy = self._copy
-        if copy is None or not copy.is_current() or timestamp < copy.replica.collected:
+        if copy is None or not copy.is_current() or timestamp < copy.machine.collected:
             return None
-        if timestamp > self._copied and copy.replica.applied >= self._offer[1]:
+        if timestamp > self._copied and copy.machine.applied >= self._offer[1]:
             self._copied = self._offer[0]
         if timestamp > self._copied:
             return None
@@ -166,7 +151,7 @@ class Shard:
         """A read index has come with its timestamp, and the replica is about to apply that entry; 0 is none."""
         copy = self._copy
         if index and copy is not None and timestamp > self._offer[0]:
-            if copy.replica.applied >= self._offer[1]:
+            if copy.machine.applied >= self._offer[1]:
                 self._copied = self._offer[0]
             self._offer, self._expected = (timestamp, index), timestamp
 
@@ -176,7 +161,7 @@ class Shard:
         if copy is None or not self._copied < timestamp <= self._expected or not copy.is_current():
             return False
         applied = Signal()
-        if copy.replica.last_index < index or not copy.replica.when_applied(index, applied.send):
+        if copy.replica.group.last_index < index or not copy.machine.when_applied(index, applied.send):
             return False
         if await applied.wait(APPLY_SECONDS):
             return True
@@ -190,10 +175,10 @@ class Shard:
             return None
         closed = await self.ask(Close(timestamp, wait=True, spans=spans))
         applied = Signal()
-        if replica.when_applied(closed.index, applied.send):
+        if replica.machine.when_applied(closed.index, applied.send):
             await applied.wait(COPY_SECONDS)
-        fits = replica.descriptor.epoch == self.descriptor.epoch and replica.collected <= timestamp
-        return replica if fits and replica.is_whole and replica.applied >= closed.index else None
+        fits = replica.descriptor.epoch == self.descriptor.epoch and replica.machine.collected <= timestamp
+        return replica if fits and replica.is_whole and replica.machine.applied >= closed.index else None
 
 
 class RemoteCall(Later[A]):
@@ -321,7 +306,7 @@ class ShardClient:
     def failure(self, shard: Shard) -> Exception | None:
         """Why a shard has stopped that no other node can lead."""
         replica = self.host.find(shard.id)
-        return replica.failure if replica is not None and replica.alone else None
+        return replica.failure if replica is not None and replica.group.alone else None
 
     # ---- calls in frames -------------------------------------------------------------------------
 
@@ -386,7 +371,7 @@ class ShardClient:
 
     # ---- the map ---------------------------------------------------------------------------------
 
-    def learn(self, location: Location, local: LocalLeader | None = None) -> None:
+    def learn(self, location: Location, local: Door | None = None) -> None:
         """A leader has said what it leads."""
         span = location.descriptor.span
         if not location.tenure:

@@ -24,7 +24,7 @@ from shardforge.ids import META_SHARD, NodeId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.log.consensus import FIRST, encode_membership
 from shardforge.shard.log.log import ShardLog
-from shardforge.shard.state.command import Applied, Split, decode, encode_applied
+from shardforge.shard.state.command import Applied, Split, encode_applied
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
@@ -51,14 +51,15 @@ class Division(NamedTuple):
         return mvcc.everything_of(self.child.span.start, self.child.span.end)
 
 
-def division(shard: ShardDescriptor, members: ConfState, data: bytes, term: int, merge_attempt: int) -> Division | None:
-    """The result of the Split in an entry's data; None if it is refused."""
-    (command,) = decode(data)
-    assert isinstance(command, Split), "told by its first bytes"
+def division(shard: ShardDescriptor, members: ConfState, command: Split, term: int, attempt: int) -> Division | None:
+    """Return the result of a split in an entry of `term`, or None if it is refused.
+
+    `attempt` is the shard's last attempt to merge. A split that was proposed before that one is refused.
+    """
     span = shard.span
     if command.term != term or command.epoch != shard.epoch + 1 or shard.id == META_SHARD:
         return None
-    if command.merge_attempt != merge_attempt:
+    if command.merge_attempt != attempt:
         return None
     if not span.start < command.at < span.end or members.voters_outgoing:
         return None
@@ -69,7 +70,7 @@ def division(shard: ShardDescriptor, members: ConfState, data: bytes, term: int,
         ShardDescriptor(command.child, high, command.epoch, replicas),
         members,
         command.leader,
-        merge_attempt,
+        attempt,
     )
 
 

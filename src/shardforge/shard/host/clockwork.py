@@ -70,7 +70,7 @@ class Clockwork:
                     self._host.look_after_replicas()
             if ticks - beaten >= self._timing.heartbeat_ticks:
                 beaten = ticks
-                self._sleep.beat(self._host.awake(), still=self._host.stillness is not None)
+                self._sleep.beat([one.group for one in self._host.awake()], still=self._host.stillness is not None)
 
     @staticmethod
     def _tick_one(replica: Replica) -> None:
@@ -85,9 +85,11 @@ class Clockwork:
         replicas = self._host.awake()
         # The winner of a hurried election still says `hurries`.
         calm = self._host.meta_leads and self._host.slumber is not None
-        if self._sleep.hurries or (not calm and any(replica.lead is None or replica.hurries for replica in replicas)):
+        if self._sleep.hurries or (
+            not calm and any(replica.group.lead is None or replica.group.hurries for replica in replicas)
+        ):
             return 1
-        leading = bool(self._sleep.led_since_us) or any(replica.lead == self._host.node for replica in replicas)
+        leading = bool(self._sleep.led_since_us) or any(replica.group.lead == self._host.node for replica in replicas)
         at_once = 1 if leading and not self._host.at_rest() else HEARTBEATS_AT_ONCE
         return self._timing.heartbeat_ticks * at_once
 

@@ -30,6 +30,7 @@ from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.repair.salvage import read_everything
 from shardforge.shard.replica.context import LogCounters, ReplicaContext, ReplicaOptions
 from shardforge.shard.replica.machine import Opened
+from shardforge.shard.replica.member import GroupMember
 from shardforge.shard.replica.passes import Passes
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.replica.sleep import Sleep
@@ -121,7 +122,7 @@ class Host:
         self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
         self.timing = options.timing
         self.surroundings = Surroundings(clock.monotonic_ns() // 1000 + self.timing.election_timeout_us + LONGER_US_MAX)
-        self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self.find)
+        self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self._member_of)
         self.clockwork = Clockwork(self, clock)
         passes = Passes(blocking)
         self.turns = Turns(clock, passes.run)
@@ -170,6 +171,10 @@ class Host:
     def find(self, shard: ShardId) -> Replica | None:
         """The replica of a shard, if there is one here."""
         return self._replicas.get(shard)
+
+    def _member_of(self, shard: ShardId) -> GroupMember | None:
+        replica = self._replicas.get(shard)
+        return None if replica is None else replica.group
 
     def find_meta(self) -> Replica | None:
         """The replica of the meta shard, if there is one here."""
@@ -253,9 +258,9 @@ class Host:
             return
         files, descriptor = replica.files, replica.descriptor
         try:
-            opened = await self._blocking.run(_opening(descriptor, files, lone=replica.only_copy))
+            opened = await self._blocking.run(_opening(descriptor, files, lone=replica.group.only_copy))
         except DamageError:
-            if not replica.only_copy:
+            if not replica.group.only_copy:
                 raise
             opened = await self._blocking.run(self._salvager(descriptor, files))
         again = self._over(descriptor, files, lambda: opened)
@@ -266,14 +271,14 @@ class Host:
 
     def _give_up(self, replica: Replica, damage: DamageError) -> None:
         """A replica that has stopped will not come back: whoever serves hears that it is damaged."""
-        replica.failure = damage
+        replica.group.failure = damage
         self._changed(replica)
 
     async def drop(self, shard: ShardId) -> None:
         """Close a replica that its group has removed; its files are the caller's to delete."""
         replica = self._replicas.pop(shard, None)
         if replica is not None:
-            replica.rouse()
+            replica.group.rouse()
             self._ticked = None
             self._dropping.add(replica)
             try:
@@ -300,9 +305,11 @@ class Host:
     def unwritten_bytes(self) -> int:
         """The bytes that the replicas have accepted, and still have to write to the disk."""
         if not self._unwritten_lull.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
-            self._unwritten = sum(one.unwritten_bytes for one in self._replicas.values() if one.id != META_SHARD)
+            self._unwritten = sum(
+                one.machine.unwritten_bytes for one in self._replicas.values() if one.id != META_SHARD
+            )
         meta = self.find_meta()
-        return self._unwritten + (0 if meta is None else meta.unwritten_bytes)
+        return self._unwritten + (0 if meta is None else meta.machine.unwritten_bytes)
 
     @property
     def slumber(self) -> int | None:
@@ -333,10 +340,10 @@ class Host:
         found = {**self.lost, **known, **{shard: damage for shard, damage in seen.items() if damage is not None}}
         for shard in found.keys() - self._told:
             replica = self._replicas.get(shard)
-            if replica is not None and replica.only_copy and shard != META_SHARD and shard not in self.frozen:
+            if replica is not None and replica.group.only_copy and shard != META_SHARD and shard not in self.frozen:
                 self.frozen[shard] = why = ReadOnly(found[shard].message)
                 replica.files.keep_files(why)
-                replica.engine.keep_files()
+                replica.machine.engine.keep_files()
             for logger in (log, error_log):
                 logger.error("shard %d: this node's replica is damaged: %s", shard, found[shard].message)
         self._told = set(found)
@@ -378,7 +385,7 @@ class Host:
             child = Replica(shard, forked[0], self._with, forked[1:])
             self._put(child)
             self._warn_of_files(len(self._replicas))
-            parent.cache.share_with(child.cache)
+            parent.machine.cache.share_with(child.machine.cache)
             child.start(inherits_us)
             low, high = parent.descriptor.span, shard.span
             parent.compactions.want(mvcc.everything_of(high.start, high.end))
@@ -386,7 +393,9 @@ class Host:
         self._reshaped(child)
 
     def _keeps_logs(self) -> bool:
-        return any(replica.commit_index <= FIRST for replica in self._replicas.values() if replica.descriptor.epoch > 1)
+        return any(
+            replica.group.commit_index <= FIRST for replica in self._replicas.values() if replica.descriptor.epoch > 1
+        )
 
     @property
     def whole(self) -> bool:
@@ -406,7 +415,7 @@ class Host:
     def replaying(self) -> bool:
         """Whether a shard that only this node can lead is on its way to serve."""
         waiting = (one for one in self.live if not one.led_term and one.failure is None and one.damage is None)
-        return any(one.alone for one in waiting)
+        return any(one.group.alone for one in waiting)
 
     @property
     def meta_leads(self) -> bool:
@@ -417,7 +426,7 @@ class Host:
     @property
     def alone(self) -> bool:
         """Whether this node is the only voter of every shard."""
-        return all(replica.alone for replica in self._replicas.values())
+        return all(replica.group.alone for replica in self._replicas.values())
 
     # ---- life ------------------------------------------------------------------------------------
 
@@ -432,7 +441,7 @@ class Host:
     def awake(self) -> list[Replica]:
         """The replicas that do not sleep."""
         if self._ticked is None or self._ticked_at != self.sleep.changes:
-            self._ticked = [replica for replica in self._replicas.values() if not replica.asleep]
+            self._ticked = [replica for replica in self._replicas.values() if not replica.group.asleep]
             self._ticked_at = self.sleep.changes
         return self._ticked
 
@@ -445,7 +454,7 @@ class Host:
         """Let go of states that nobody pulls, and look for damage."""
         if not self._replicas_lull.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
             for replica in list(self._replicas.values()):
-                replica.expire_pins()
+                replica.group.expire_pins()
             self._look_for_damage()
 
     @property
@@ -464,12 +473,12 @@ class Host:
                 logger.error("%s", what)
         now = self._clock.monotonic_ns() / 1e9
         meta = self.find_meta() if META_SHARD in self.damaged() else None
-        if meta is not None and meta.damage is not None and meta.only_copy and meta.files.alone:
+        if meta is not None and meta.damage is not None and meta.group.only_copy and meta.files.alone:
             if meta.failure is None:
                 meta.fail(meta.damage)  # it is opened again, as at a start, with what is left
-        elif meta is not None and meta.is_leader and now - self._resigned_at > RESIGN_SECONDS:
+        elif meta is not None and meta.group.is_leader and now - self._resigned_at > RESIGN_SECONDS:
             self._resigned_at = now
-            meta.resign()
+            meta.group.resign()
 
     def at_rest(self) -> bool:
         """Whether for a while nothing was written here and no lease was asked for, as strong reads do."""
@@ -478,7 +487,7 @@ class Host:
     def _on_lost(self, node: NodeId) -> None:
         self.sleep.lose(node)
         for replica in self._replicas.values():
-            replica.lose(node)
+            replica.group.lose(node)
 
     def _on_raft(self, sender: NodeId, messages: Sequence[Addressed]) -> None:
         for shard, message in messages:
@@ -490,7 +499,7 @@ class Host:
                     log.warning("node %d: %s", sender, error)
             elif replica is not None and message.sender == sender:
                 try:
-                    if shard not in self.floors or admit(replica.raft, self.floors[shard], message):
+                    if shard not in self.floors or admit(replica.group.raft, self.floors[shard], message):
                         replica.step(message)
                 except DamageError as damage:
                     replica.fail(damage)
@@ -503,7 +512,7 @@ class Host:
         """Let other voters lead the shards whose files are damaged here."""
         for replica in self.replicas:
             if replica.damage is not None:
-                replica.resign()
+                replica.group.resign()
 
     async def close(self) -> None:
         """Finish what is under way and close everything."""

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from shardforge.ports import Clock
 from shardforge.shard.host.host import Host
-from shardforge.shard.replica.replica import FOREVER_US, Replica
+from shardforge.shard.replica.member import FOREVER_US
+from shardforge.shard.replica.replica import Replica
 
 
 class Lease:

@@ -61,13 +61,13 @@ class Reopener:
         if error.sqlstate == DISK_FULL:
             pause = PAUSES[0]  # for as long as it takes
         elif isinstance(error, DamageError):
-            if not replica.only_copy:
+            if not replica.group.only_copy:
                 self._give_up(replica, error)
-            if not replica.only_copy or (attempts and replica.id != META_SHARD):
+            if not replica.group.only_copy or (attempts and replica.id != META_SHARD):
                 return
             pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]  # what can still be read is all that there is
             attempts.append(now)
-        elif len(attempts) >= len(PAUSES) and not replica.only_copy:
+        elif len(attempts) >= len(PAUSES) and not replica.group.only_copy:
             self._give_up(replica, DamageError(f"the disk took no writes for long: {error.message}"))
             return
         else:

@@ -29,7 +29,7 @@ class States:
 
     async def _on_pull(self, sender: NodeId, body: bytes) -> bytes:
         pull = unpack(body, Pull)
-        piece, last = await self._found(pull.shard).snapshot_piece(pull.pin, pull.after, sender)
+        piece, last = await self._found(pull.shard).machine.snapshot_piece(pull.pin, pull.after, sender)
         self._counters.sent_bytes += len(piece)
         self._counters.sent += last
         return piece
@@ -38,4 +38,4 @@ class States:
         replica = self._found(ShardId(int(body)))
         if not replica.is_whole:
             raise StorageError(f"shard {replica.id} is not whole here", "55000")
-        return replica.pin_state()
+        return replica.machine.pin_state()

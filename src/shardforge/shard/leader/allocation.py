@@ -6,7 +6,6 @@ import logging
 from abc import abstractmethod
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
@@ -14,17 +13,11 @@ from shardforge.shard.calls.replies import internal_error, tell
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica.turns import Turns
 
-if TYPE_CHECKING:
-    from shardforge.shard.leader.leader import Leader
-
 log = logging.getLogger("shardforge.shard")
 
 
 class Writer:
     """Work of a leader that waits for a turn. Its tenure may have ended before each of its steps."""
-
-    def __init__(self, leader: Leader) -> None:
-        self.leader = leader
 
     @abstractmethod
     def prewrite(self) -> int:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import StorageError, serialization_failure
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import settle
@@ -26,7 +26,7 @@ from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
 from shardforge.shard.leader.recovery import add_in_steps
 from shardforge.shard.locks.key_spans import PLACE_BYTES
-from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.locks.pending import Pending, PendingCommit
 from shardforge.shard.state.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile, Resolve
 from shardforge.shard.state.weights import size_of
 from shardforge.storage.rocksdb.waits import rate_at
@@ -37,27 +37,26 @@ WAY_SECONDS: Final = 10.0
 
 def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
     """Whether no other transaction may yet commit the keys. `resolved`: committed intents have gone too."""
-    return not leader.meets_stream(holder.txn, keys) and _commit_in_way(leader, holder, keys, resolved) is None
+    return not leader.meets_stream(holder.txn, keys) and not _commit_in_way(leader.pending, holder.txn, keys, resolved)
 
 
-def _commit_in_way(leader: Leader, holder: Holder, keys: Sequence[bytes], resolved: bool) -> PendingCommit | None:
-    commits = filter(None, map(leader.pending.on, keys if leader.pending.has_any(keys) else ()))
-    return next((one for one in commits if one.txn != holder.txn and (resolved or not one.committed)), None)
+def _commit_in_way(pending: Pending, txn: TxnId, keys: Sequence[bytes], resolved: bool) -> PendingCommit | None:
+    commits = filter(None, map(pending.on, keys if pending.has_any(keys) else ()))
+    return next((one for one in commits if one.txn != txn and (resolved or not one.committed)), None)
 
 
 async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
     """Return when `is_way_clear`. Raises 40001 when that takes long."""
-    now = leader.leaders.client.now
-    end = now() + WAY_SECONDS
+    end = leader.now() + WAY_SECONDS
     while True:
         leader.check_holder(holder)
         if is_way_clear(leader, holder, keys, resolved=resolved):
             return
-        other = _commit_in_way(leader, holder, keys, resolved)
-        if now() > end and (other is None or not other.ending):
+        other = _commit_in_way(leader.pending, holder.txn, keys, resolved)
+        if leader.now() > end and (other is None or not other.ending):
             raise serialization_failure()
         leader.contended = True
-        await (leader.leaders.clock.sleep(POLL_SECONDS) if other is None else leader.wait_for(other))
+        await (leader.clock.sleep(POLL_SECONDS) if other is None else leader.wait_for(other))
 
 
 async def stream(leader: Leader, call: Stream) -> Granted:
@@ -215,5 +214,5 @@ async def order(leader: Leader, call: Order) -> Done:
             holder.linked = ()
         raise
     if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
-        await asyncio.sleep(len(command.data) / rate_at(leader.replica.statistics().get("level0_files", 0)))
+        await asyncio.sleep(len(command.data) / rate_at(leader.machine.statistics().get("level0_files", 0)))
     return DONE

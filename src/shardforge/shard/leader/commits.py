@@ -1,9 +1,19 @@
-"""The calls of COMMIT up to its decision: prewrites, then a timestamp, then the record (rules R1 and R5).
+"""A leader's side of COMMIT, up to the decision. `txn/commit.py` is the caller's side, and `endings` does the rest.
 
-A call joins the next turn (`allocation`), and is answered when its entry is applied. Only one that has to wait for
-another commit, or has many reads to check, takes a task.
-Invariant: from before the timestamp is allocated until the outcome is in the engine, every written key has a pending
-commit or an intent. The anchor's pending commit is only in memory, so only the tenure that has made it decides.
+A transaction that has written in one shard sends `OnePhaseCommit`. The leader prewrites its keys, allocates a
+timestamp, checks its reads, and proposes one entry with the new versions.
+
+A transaction that has written in several shards first sends `Prewrite` to each of them. Then it sends `Decide` to the
+shard of its anchor, whose entry holds the commit record. Whoever has missed the outcome asks there by `Inquire` or
+`Settle` (rule R5).
+
+To *prewrite* keys is to add a pending commit for them, which makes their readers wait (rule R2). The calls that arrive
+together prewrite in the next turn, and share one allocation of timestamps (`allocation`). They go on by callbacks.
+A call gets a task only if it must wait for another commit, has many reads to check, or has failed in the log.
+
+Invariant: from before a commit's timestamp is allocated until its outcome is in the engine, every written key has a
+pending commit or an intent (rule R1). The anchor's pending commit is only in memory, so only the tenure that has made
+it may decide.
 """
 
 from __future__ import annotations
@@ -30,6 +40,7 @@ from shardforge.shard.calls.messages import (
     TxnCall,
 )
 from shardforge.shard.calls.replies import Later
+from shardforge.shard.client.door import LocalDecision
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.bulk_loads import is_way_clear, prewrite_large, way_cleared
 from shardforge.shard.leader.endings import announce
@@ -44,38 +55,44 @@ A = TypeVar("A", bound=Answer)
 
 
 class _CommitCall(Writer, Generic[A]):
-    """A call on its way from its arrival to its answer."""
+    """The state and the steps that `Prewrite` and the deciding calls share, from a call's arrival to its answer."""
 
-    def __init__(self, leader: Leader, call: TxnCall[A], lock_epoch: Timestamp) -> None:
-        super().__init__(leader)
-        self._answer: Later[A] = Later()
-        self._asked = call
+    def __init__(self, leader: Leader, call: TxnCall[A], lock_epoch: Timestamp, answer: Later[A]) -> None:
+        self.leader = leader
+        self._answer = answer
+        self._original_call = call
+        """The leader runs this call again from its beginning if a step meets damaged files."""
         self._holder = leader.holder(call.txn)
         self._lock_epoch = lock_epoch
         self._has_waited = False
+        """Whether one of the call's steps has needed a task."""
 
     def join_turn(self) -> Later[A]:
-        """Go on in the next turn."""
-        self.leader.leaders.allocation.add(self)
+        """Have `prewrite` called in the next turn, and return the call's future answer."""
+        self.leader.allocation.add(self)
         return self._answer
 
     def fail(self, error: DatabaseError) -> None:
-        """Answer with an error. The pending commit stays until `Finish`."""
+        """Answer the call with an error. A pending commit that it has added stays until the caller sends `Finish`."""
         self._answer.settle(error)
 
-    def _check(self) -> None:
-        """Raise unless the tenure, the transaction and its locks have lasted until now (rules R4 and R8)."""
+    def _check_still_valid(self) -> None:
+        """Raise MovedError if the tenure is over, and 40001 if the transaction or its locks are (rules R4 and R8)."""
         self.leader.check_holder(self._holder)
         check_locks(self.leader, self._holder.txn, self._lock_epoch)
 
     def _try_prewrite(self, writes: Sequence[KeyValue]) -> PendingCommit | None:
-        """Prewrite the keys, or wait for what is in the way and join a later turn."""
+        """Prewrite the keys of the writes, and return the transaction's pending commit.
+
+        Return None if another transaction may still commit one of the keys, or if an earlier command of this one is
+        under way. A task then waits for that to end, and lets the call join a later turn.
+        """
         leader, holder, pending = self.leader, self._holder, self.leader.pending
         keys = [key for key, _ in writes]
-        self._check()
-        crowded = bool(leader.streams) or pending.has_any(keys)
-        if holder.busy or (crowded and not is_way_clear(leader, holder, keys, resolved=False)):
-            self._in_task(partial(self._wait_for_way, keys))
+        self._check_still_valid()
+        may_conflict = bool(leader.streams) or pending.has_any(keys)
+        if holder.busy or (may_conflict and not is_way_clear(leader, holder, keys, resolved=False)):
+            self._in_task(partial(self._retry_when_clear, keys))
             return None
         leader.count(keys[0])
         holder.writes = writes
@@ -83,25 +100,32 @@ class _CommitCall(Writer, Generic[A]):
         if commit is None:
             commit = PendingCommit(holder.txn, leader.oracle.last, keys)
             added = pending.add(commit)
-            assert added, "the way is clear"
+            assert added, "no other transaction is committing these keys"
         elif commit.ending:
             raise lost_locks()
         elif commit.phase is Phase.PREPARED and commit.values is None:
-            # An earlier attempt has left intents, which keep their floor. A merge may have brought further keys.
+            # This tenure has found the intents of an earlier attempt, and keeps their pending commit with its floor.
+            # If the shard was merged since, the transaction has further keys here.
             pending.widen(commit, [key for key in keys if pending.by_key.get(key) is not commit])
         return commit
 
-    async def _wait_for_way(self, keys: list[bytes]) -> None:
+    async def _retry_when_clear(self, keys: list[bytes]) -> None:
+        """Wait until nothing keeps the keys from being prewritten, and try again in the next turn."""
         await self.leader.idle(self._holder.txn)
         await way_cleared(self.leader, self._holder, keys, resolved=False)
         self.join_turn()
 
     def _in_task(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Run a step that waits. If it meets damage, the call begins again after the repair."""
-        callers, self._answer, self._has_waited = self._answer, Later(), True
-        self.leader.leaders.resume(self.leader, self._asked, callers, self._answer_after(step, self._answer))
+        """Run a step that has to wait in a task.
+
+        From now on the caller gets its answer from that task, and the later steps answer the task. So the task can run
+        the whole call again after a repair, if the step meets damaged files.
+        """
+        to_caller, self._answer, self._has_waited = self._answer, Later(), True
+        self.leader.resume(self._original_call, to_caller, self._answer_after(step, self._answer))
 
     async def _answer_after(self, step: Callable[[], Awaitable[None]], answer: Later[A]) -> A:
+        """Run the step, and return the answer that it or a later step gives. `Leader.resume` deals with damage."""
         try:
             await step()
         except (DamageError, EngineClosedError):
@@ -115,7 +139,11 @@ class _CommitCall(Writer, Generic[A]):
 
 
 def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
-    """Answer when the keys are prewritten. A shard without the anchor waits for its intents, which outlive a leader."""
+    """Prewrite a transaction's keys in this shard, and allocate a timestamp if the call asks for one.
+
+    Every shard but the anchor's also replicates the writes as intents, because these must outlive its leader.
+    A call without writes comes from a large transaction, which has sent its rows ahead (`bulk_loads`).
+    """
     if call.writes:
         return _Prewriting(leader, call).join_turn()
     holder = leader.holder(call.txn)
@@ -124,15 +152,18 @@ def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
 
 
 class _Prewriting(_CommitCall[Done | Prewritten]):
-    """The intents are replicated while the timestamp is allocated. Whichever comes last answers."""
+    """A `Prewrite` under way. Its intents are replicated while its timestamp is allocated, and it waits for both."""
 
     def __init__(self, leader: Leader, call: Prewrite) -> None:
-        super().__init__(leader, call, call.lock_epoch)
+        super().__init__(leader, call, call.lock_epoch, Later())
         self._call = call
         self._result: Done | Prewritten | None = None if call.allocates else DONE
+        """The answer, or None while the timestamp for it is missing."""
         self._replicating = False
+        """Whether the intents are on their way through the log."""
 
     def prewrite(self) -> int:
+        """Prewrite the keys, and propose the intents unless the anchor is here or they are replicated already."""
         leader, call = self.leader, self._call
         commit = self._try_prewrite(call.writes)
         if commit is None:
@@ -143,12 +174,13 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
             self._holder.busy += 1
             self._holder.committing = self._replicating = True
             intents = Prepare(call.txn, Timestamp(0), commit.floor, leader.term, call.anchor, call.writes)
-            leader.propose(intents, self._applied)
+            leader.propose(intents, self._on_outcome)
         self._answer_if_ready()
         return 1 if call.allocates else 0
 
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        self._check()
+        """Take the timestamp. The roster has come with it, and may show that the caller is dead (rule R8)."""
+        self._check_still_valid()
         self._result = Prewritten(timestamps[first])
         self._answer_if_ready()
 
@@ -156,7 +188,8 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         if self._result is not None and not self._replicating:
             self._answer.settle(self._result)
 
-    def _applied(self, outcome: Outcome) -> None:
+    def _on_outcome(self, outcome: Outcome) -> None:
+        """Act on the outcome of the intents' entry. Their values stay in memory, so nobody has to read them back."""
         leader = self.leader
         self._holder.busy -= 1
         leader.changed.send()
@@ -174,31 +207,37 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
 
 
 def decide(leader: Leader, call: OnePhaseCommit | Decide) -> Handled[Decided]:
-    """Answer when the record is applied. A call that may be a copy gets the record of the first, if there is one."""
+    """Commit a transaction, and answer when its entry is applied.
+
+    If the call may be a repetition, an earlier copy may have decided already. Its commit record is then the answer.
+    """
     if leader.expects_late_calls(call.txn):
-        return _decide_once(leader, call)
-    return Decision(leader, call, local=False).join_turn()
+        return _decide_unless_decided(leader, call)
+    return Decision(leader, call).join_turn()
 
 
-async def _decide_once(leader: Leader, call: OnePhaseCommit | Decide) -> Decided:
-    known = await _earlier_decision(leader, call.txn, call.anchor)
-    return known or await Decision(leader, call, local=False).join_turn().wait()
+async def _decide_unless_decided(leader: Leader, call: OnePhaseCommit | Decide) -> Decided:
+    known = await _recorded_decision(leader, call.txn, call.anchor)
+    return known or await Decision(leader, call).join_turn().wait()
 
 
 class Decision(_CommitCall[Decided]):
-    """The call whose entry commits a transaction. It goes on whatever becomes of the caller."""
+    """A `OnePhaseCommit` or a `Decide` under way. Its entry commits the transaction, even if the caller has gone."""
 
-    def __init__(self, leader: Leader, call: OnePhaseCommit | Decide, *, local: bool) -> None:
-        """`local`: the caller keeps this object, so a commit that does not wait needs no record."""
-        super().__init__(leader, call, call.lock_epoch)
-        self.unrecorded: Timestamp | None = None
-        """The timestamp of an entry without a record. The caller can tell from its rows whether that was applied."""
+    def __init__(self, leader: Leader, call: OnePhaseCommit | Decide, local: LocalDecision | None = None) -> None:
+        """A caller in the leader's own process passes `local`, and gets its answer there.
+
+        No message to such a caller can be lost. So its commit needs no record, unless a step has to wait.
+        """
+        super().__init__(leader, call, call.lock_epoch, Later() if local is None else local)
         self._call = call
         self._local = local
+        self._has_record = True
+        """False once the commit was proposed without a commit record."""
         self._timestamp = Timestamp(0)
 
     def prewrite(self) -> int:
-        """A commit in two phases is prewritten already, and has its timestamp."""
+        """Prewrite the keys of a `OnePhaseCommit`. A `Decide` is prewritten and has its timestamp, so it goes on."""
         call = self._call
         if isinstance(call, OnePhaseCommit):
             return 0 if self._try_prewrite(call.writes) is None else 1
@@ -206,56 +245,68 @@ class Decision(_CommitCall[Decided]):
         return 0
 
     def stamp(self, timestamps: Sequence[Timestamp], first: int) -> None:
-        """Check the reads (rule R3), and order the entry."""
+        """Take the commit timestamp, check the transaction's reads (rule R3), and propose its entry."""
         commit, reads = self._standing_commit(), self._call.reads
         self._timestamp = timestamps[first]
-        # A scan without a snapshot passes a commit above the last timestamp that its process has heard of (rule R2).
-        if commit.phase is Phase.PREWRITTEN:  # intents keep their floor until `Finish`, as theirs may be reserved
+        # A scan without a snapshot does not wait for a commit above the last timestamp that its process has heard of
+        # (rule R2). So the process must hear of this timestamp before the pending commit shows it.
+        # A commit with intents here shows only its floor until `Finish`, because its timestamp may be a reserved one.
+        if commit.phase is Phase.PREWRITTEN:
             self.leader.oracle.hear(self._timestamp)
             commit.timestamp = self._timestamp
         if reads is None or try_check_reads(self.leader, commit.txn, reads, self._timestamp):
-            self._order(commit)
-        else:  # by then the later commits of this turn have their timestamps, and are no conflict
+            self._propose(commit)
+        else:
+            # The check has taken long, or has found a conflict. That may be a later commit of this turn, which has no
+            # timestamp yet. When the task checks again, that commit has a later timestamp and is no conflict.
             self._in_task(partial(self._check_slowly, reads))
 
     async def _check_slowly(self, reads: Reads) -> None:
+        """Check the reads while other tasks run, and propose the entry. Raises 40001 if a read row has changed."""
         await check_reads(self.leader, self._holder.txn, reads, self._timestamp)
-        self._order(self._standing_commit())
+        self._propose(self._standing_commit())
 
     def fail(self, error: DatabaseError) -> None:
-        """The caller believes a refusal, so every copy of the call gets it too."""
+        """Answer with an error. After a refusal the client is told of an abort, so no copy of the call may commit."""
         if isinstance(error, (TransactionError, StorageError)):
             self._holder.refusal = error
         self._answer.settle(error)
 
     def _standing_commit(self) -> PendingCommit:
-        self._check()
+        """Return the transaction's pending commit. Raises unless the transaction may still commit in this tenure."""
+        self._check_still_valid()
         commit = self.leader.pending.commits.get(self._holder.txn)
         if self._holder.refusal is not None or commit is None or commit.ending:
             raise self._holder.refusal or lost_locks()
         return commit
 
-    def _order(self, commit: PendingCommit) -> None:
+    def _propose(self, commit: PendingCommit) -> None:
+        """Propose the entry that commits the transaction. It holds this shard's writes, unless they are intents."""
         leader, holder, timestamp = self.leader, self._holder, self._timestamp
         holder.busy += 1
-        if self._local and not self._has_waited:
-            self.unrecorded = timestamp
-            leader.propose(Commit(holder.txn, timestamp, leader.term, holder.writes), self._applied)
+        if self._local is not None and not self._has_waited:
+            self._local.unrecorded, self._has_record = timestamp, False
+            leader.propose(Commit(holder.txn, timestamp, leader.term, holder.writes), self._on_outcome)
         else:
             writes = holder.writes if commit.phase is Phase.PREWRITTEN else ()
             record = CommitRecord(holder.txn, timestamp, leader.term, self._call.anchor, (), writes)
-            leader.propose(record, self._applied, self._stored if self._call.early else None)
+            leader.propose(record, self._on_outcome, self._answer_early if self._call.early else None)
 
-    def _stored(self) -> None:
+    def _answer_early(self) -> None:
+        """Answer as soon as the leader alone has the entry on disk. This is asynchronous replication."""
         self._answer.settle(Decided(self._timestamp, final=False))
 
-    def _applied(self, outcome: Outcome) -> None:
-        """The entry's fate is known. Writes that came with it need no `Finish`, unless the locks are many."""
+    def _on_outcome(self, outcome: Outcome) -> None:
+        """Act on the outcome of the entry, and answer.
+
+        If the entry held the writes, the transaction is over in this shard, and its locks are released here. That saves
+        the caller a `Finish`. Very many locks are left to `Finish`, which releases them in portions.
+        """
         leader, holder = self.leader, self._holder
         holder.busy -= 1
         commit = None if leader.over else leader.pending.commits.get(holder.txn)
         if outcome is Outcome.UNKNOWN:
-            leader.leaders.renew(leader)
+            leader.renew()  # the entry may still be applied, and only the next tenure can tell
         elif commit is not None and commit.phase is Phase.PREWRITTEN:
             if outcome is Outcome.APPLIED:
                 announce(leader, holder, commit)
@@ -267,39 +318,44 @@ class Decision(_CommitCall[Decided]):
         leader.changed.send()
         if outcome is Outcome.APPLIED:
             self._answer.settle(Decided(self._timestamp, True, holder.txn not in leader.holders))
-        elif self.unrecorded is not None:
+        elif not self._has_record:
             self.fail(leader.failure(outcome))
         else:
-            self._in_task(partial(self._explain, outcome))
+            self._in_task(partial(self._answer_by_record, outcome))
 
-    async def _explain(self, outcome: Outcome) -> None:
-        """The log has not taken the record, perhaps because another one was there first."""
-        known = await _earlier_decision(self.leader, self._holder.txn, self._call.anchor)
+    async def _answer_by_record(self, outcome: Outcome) -> None:
+        """Answer after the log has not taken the commit record. If another record was there first, that one counts."""
+        known = await _recorded_decision(self.leader, self._holder.txn, self._call.anchor)
         if known is None:
             raise self.leader.failure(outcome)
         self._answer.settle(known)
 
 
-async def _earlier_decision(leader: Leader, txn: TxnId, anchor: bytes) -> Decided | None:
+async def _recorded_decision(leader: Leader, txn: TxnId, anchor: bytes) -> Decided | None:
+    """Return the decision in the transaction's record, if it has one. Its entries under way are awaited first."""
     await leader.idle(txn)
     record = record_of(leader.engine, anchor, txn)
     if record is not None and txn in leader.repeated:
-        leader.ended.add(txn)  # another copy of the call may come when the record has gone
+        leader.ended.add(txn)  # a late copy of the call must be refused, even after the record is removed
     return None if record is None else Decided(record.timestamp)
 
 
 async def inquire(leader: Leader, call: Inquire | Settle) -> Decided:
-    """Answer with the record, once no entry of the transaction is under way. Of two records the log keeps the first."""
+    """Tell the caller what has become of a commit (rule R5).
+
+    If the transaction has no record and the caller wants a final answer, the leader proposes the record "aborted".
+    A commit record may still overtake that one. The log keeps the first of the two, so the record is read again.
+    """
     txn, anchor = call.txn, call.anchor
     aborts = isinstance(call, Settle) or call.abort
     if aborts:
-        leader.repeated.add(txn)
-    known = await _earlier_decision(leader, txn, anchor)
+        leader.repeated.add(txn)  # its deciding call may still arrive, and must look for the record then
+    known = await _recorded_decision(leader, txn, anchor)
     if known is None and aborts:
         outcome = await leader.ordered(AbortRecord(txn, anchor))
-        leader.has_strays = True
-        known = await _earlier_decision(leader, txn, anchor)
+        leader.has_strays = True  # no process will remove this record
+        known = await _recorded_decision(leader, txn, anchor)
         if known is None:
             raise leader.failure(outcome)
-        leader.leaders.locks_lost += not known.timestamp
+        leader.counters.locks_lost += not known.timestamp
     return known or Decided(None)

@@ -107,7 +107,7 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
         try:
             await _end_pending(leader, commit, verdict, ahead)
         except DatabaseError:
-            leader.leaders.renew(leader)  # the next tenure finds the intents
+            leader.renew()  # the next tenure finds the intents
             raise
         _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())

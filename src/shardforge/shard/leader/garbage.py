@@ -29,9 +29,9 @@ from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
 from shardforge.shard.leader.sweep import STONES_US, Sweep, is_stone
+from shardforge.shard.locks.pending import Pending
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.state.command import Collect, KeyValue
-from shardforge.shard.state.descriptor import Span
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Outline
@@ -200,7 +200,7 @@ class GarbageCollector:
 
     def _sort_some(self) -> None:
         """Put entries before those that their shards have now, which are mostly newer: the newest first."""
-        leaders = sorted(self._led.values(), key=_span_of) if self._unsorted else []
+        leaders = sorted(self._led.values(), key=lambda one: one.descriptor.span) if self._unsorted else []
         starts = [leader.descriptor.span.start for leader in leaders]
         for _ in range(SORTED_A_TURN):
             while self._unsorted and not self._unsorted[-1]:
@@ -218,7 +218,7 @@ class GarbageCollector:
         for looked in range(KEYS_PER_COMMAND):
             if not queue or queue[0].since > horizon or (looked and due()):  # beside a large value a look takes long
                 break
-            if _is_unresolved(leader, queue[0]):
+            if _is_unresolved(leader.pending, queue[0]):
                 break
             entry = queue.popleft()
             if much and self._put_off(entry):
@@ -375,19 +375,15 @@ class GarbageCollector:
             self._with_stones[shard] = self._now_us() + STONES_US
 
 
-def _is_unresolved(leader: Leader, entry: Superseded) -> bool:
+def _is_unresolved(pending: Pending, entry: Superseded) -> bool:
     """Whether a deletion is still an intent, so that a look at its key would find no garbage."""
-    commit = leader.pending.by_key.get(entry.key) if entry.version is None else None
+    commit = pending.by_key.get(entry.key) if entry.version is None else None
     return commit is not None and commit.timestamp == entry.since
 
 
 def _is_compacted(leader: Leader) -> bool:
     """Whether a shard needs no stones. Its followers compact by the same rules."""
-    return len(leader.garbage) <= QUEUE_MAX and leader.replica.compactions.settled
-
-
-def _span_of(leader: Leader) -> Span:
-    return leader.descriptor.span
+    return len(leader.garbage) <= QUEUE_MAX and leader.replica.compactions.has_caught_up
 
 
 def _ignore(_: object) -> None:

@@ -130,7 +130,7 @@ class Inbox:
         if call is None:
             return UNKNOWN
         leader.load.called(sender, _requests_in(call))
-        outcome = leader.leaders.begin(leader, call)
+        outcome = leader.begin(call)
         if not isinstance(outcome, Later):
             return _encoded(outcome)
         running = _Running(self, sender, number)

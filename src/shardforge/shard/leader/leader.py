@@ -8,18 +8,30 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from shardforge.errors import DatabaseError, TransactionError, disk_full
+from shardforge.errors import DatabaseError, TransactionError, declared_dead, disk_full
 from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.messages import Describe, Location, MovedError, NextLocked
+from shardforge.shard.calls.messages import (
+    Answer,
+    Call,
+    Describe,
+    Handled,
+    Location,
+    MovedError,
+    NextLocked,
+    Renew,
+    TxnCall,
+)
+from shardforge.shard.calls.replies import Later
+from shardforge.shard.client.door import Tenure
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
@@ -32,16 +44,19 @@ from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.locks import LockStrength, LockTable
 from shardforge.shard.locks.pending import PendingCommit, Phase
 from shardforge.shard.replica.proposals import Done
-from shardforge.shard.replica.reader import LargeRowError, ShardReader
+from shardforge.shard.replica.reader import LargeRowError
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.application import nothing_prepared
 from shardforge.shard.state.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
 from shardforge.shard.state.weights import largest_value
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.service import Leaders
+
+A = TypeVar("A", bound=Answer)
 
 LOCKS_A_TURN: Final = 2048
 """Locks taken, or released, before others run."""
@@ -96,13 +111,25 @@ class Holder:
         """Its age, in looks for lost processes."""
 
 
-class Leader(ShardReader):
+class Leader(Tenure):
     """One tenure."""
 
     def __init__(self, leaders: Leaders, replica: Replica) -> None:
         super().__init__(replica)
-        self.leaders = leaders
+        self.host = leaders.host
         self.oracle = leaders.oracle
+        self.clock = leaders.clock
+        self.blocking = leaders.blocking
+        self.allocation = leaders.allocation
+        self.waits = leaders.waits
+        self.sql = leaders.sql
+        self.counters = leaders.counters
+        self.now = leaders.client.now
+        self.renew = partial(leaders.renew, self)
+        """Ends this tenure because its memory may be wrong. The next one begins if the replica still leads."""
+        self._client = leaders.client
+        self._handlers = leaders.handlers
+        self._call_tasks = leaders.call_tasks
         self.term = replica.led_term
         self.tenure = Timestamp(0)
         """The timestamp that it allocated at its beginning. Nobody knows of it before."""
@@ -121,7 +148,7 @@ class Leader(ShardReader):
         """The transactions of which a call may arrive twice, or late. Each joins `ended` at its end."""
         self.ended: set[TxnId] = set()
         """The transactions that are over here, and whose late calls are refused (rule R5)."""
-        self.lone = LoneChanges(self)
+        self.lone = LoneChanges(self, leaders.host.turns)
         self.receipts = Receipts()
         self.contended = False
         """Whether somebody has met a lock since the last tick."""
@@ -144,7 +171,7 @@ class Leader(ShardReader):
     @property
     def location(self) -> Location:
         """What other processes know of it."""
-        return Location(self.descriptor, self.leaders.host.node, self.tenure)
+        return Location(self.descriptor, self.host.node, self.tenure)
 
     def check(self) -> None:
         """Raise MovedError if the tenure is over. Whoever has waited asks this."""
@@ -154,11 +181,11 @@ class Leader(ShardReader):
     def end(self) -> None:
         """The tenure is over. Commands that are in the log go on there, and whoever waits asks the next leader."""
         self.over, self.open = True, False
-        self.replica.prepared = nothing_prepared
+        self.machine.prepared = nothing_prepared
         self.tasks.cancel()
         self.pending.clear()
         self.lone.end()
-        self.leaders.waits.lose(self.locks, MovedError())
+        self.waits.lose(self.locks, MovedError())
         self.changed.send()
 
     def count(self, key: bytes) -> None:
@@ -166,6 +193,77 @@ class Leader(ShardReader):
         self._keys_asked += 1
         if not self._keys_asked % SAMPLED:
             self.load.asked(key, SAMPLED)
+
+    # ---- calls -----------------------------------------------------------------------------------
+
+    def answer(self, call: Call[A]) -> Handled[A]:
+        """Carry out a call for a caller that awaits what has to wait. Raises the refusal."""
+        answer = self._try_answer(call)
+        return answer if isinstance(answer, (Answer, Later)) else self._answer_later(call, answer)
+
+    def begin(self, call: Call[A]) -> A | DatabaseError | Later[A]:
+        """Carry out a call for a caller that takes a callback. What has to wait gets a task."""
+        try:
+            answer = self._try_answer(call)
+        except DatabaseError as error:
+            return error
+        if isinstance(answer, Later) or isinstance(answer, Answer):  # noqa: SIM101 - the first check is native
+            return answer
+        later: Later[A] = Later()
+        self.resume(call, later, answer)
+        return later
+
+    def resume(self, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
+        """Let a task do the rest of a call, or all of it, and settle `later`."""
+        task = self._call_tasks.spawn(self._answer_later(call, rest))
+        if rest is not None:
+            task.add_done_callback(lambda _: rest.close())  # a task that is cancelled early never awaits it
+        later.settle_by(task)
+
+    def _try_answer(self, call: Call[A]) -> Handled[A] | None:
+        try:
+            return self._handlers[type(call)](self, call) if self._takes(call) else None
+        except DamageError:
+            return None
+
+    def _takes(self, call: Call[Answer]) -> bool:
+        if isinstance(call, TxnCall) and not (self.open and incarnation_of(call.txn) in self.oracle.members):
+            return False
+        return not self.over and self.lease.held(type(call) is Renew)
+
+    async def _answer_later(self, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
+        while True:
+            damage: DamageError | None = None
+            try:
+                if begun is not None:
+                    return await begun
+                await self._admit(call)
+                answer: Handled[A] = self._handlers[type(call)](self, call)
+                if isinstance(answer, Later):
+                    return await answer.wait()
+                return answer if isinstance(answer, Answer) else await answer
+            except DamageError as error:
+                damage = error
+            except MovedError:
+                self.renew()  # its caller never comes back to this tenure
+                raise
+            except EngineClosedError:
+                self.check()
+                raise
+            begun = None
+            await self.replaced(damage)
+
+    async def _admit(self, call: Call[Answer]) -> None:
+        while not self._takes(call):
+            self.check()
+            if not isinstance(call, TxnCall) or not self.lease.held():
+                await self.host.heard()
+            elif not self.open:
+                await self.changed.wait()
+            else:
+                await self.oracle.refresh()  # the process may have joined a moment ago
+                if incarnation_of(call.txn) not in self.oracle.members:
+                    raise declared_dead()
 
     # ---- reads -----------------------------------------------------------------------------------
 
@@ -175,7 +273,7 @@ class Leader(ShardReader):
             if not self.lease.held():
                 return False
             self._leased = self.oracle.last
-        return timestamp >= self.replica.collected
+        return timestamp >= self.machine.collected
 
     def try_newest(self, key: bytes, *, counted: bool = True) -> Entry | None:
         """The newest committed version, if that is known without waiting (rule R2)."""
@@ -209,7 +307,7 @@ class Leader(ShardReader):
         commit.when_settled(settled.send)
         if commit.committed:
             self.replica.hurry()
-        client = self.leaders.client
+        client = self._client
         stopped = commit.anchor and client.failure(client.router.shard_of(commit.anchor)) is not None
         if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.phase is Phase.PREPARED:
             await client.ask_at(commit.anchor, Describe())
@@ -217,9 +315,9 @@ class Leader(ShardReader):
 
     async def replaced(self, damage: DamageError) -> None:
         """Return when damaged files are repaired, or the tenure is over. Raises the damage when neither happens."""
-        end = self.leaders.client.now() + REPLACED_SECONDS
+        end = self.now() + REPLACED_SECONDS
         while not self.over and self.engine.damage is not None:
-            if self.replica.only_copy or not await self.changed.wait(end - self.leaders.client.now()):
+            if self.replica.group.only_copy or not await self.changed.wait(end - self.now()):
                 raise damage
 
     # ---- holders and their locks -----------------------------------------------------------------
@@ -246,7 +344,7 @@ class Leader(ShardReader):
     def stands(self, txn: TxnId, lock_epoch: int) -> bool:
         """Whether the transaction's process lives, and has answered every reclaim since that one (rules R4, R8)."""
         incarnation = incarnation_of(txn)
-        missed: dict[int, Timestamp] = self.replica.ledger.missed
+        missed: dict[int, Timestamp] = self.machine.ledger.missed
         return incarnation in self.oracle.members and lock_epoch >= missed.get(incarnation, 0)
 
     def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
@@ -284,7 +382,7 @@ class Leader(ShardReader):
     def end_wait(self, txn: TxnId) -> None:
         """Fail the call with which a transaction waits for a row here, if there is one."""
         if self.locks.waiting:
-            for wait in list(self.leaders.waits.of(txn)):
+            for wait in list(self.waits.of(txn)):
                 if wait.table is self.locks:
                     wait.fail(lost_locks())
 
@@ -359,8 +457,8 @@ class Leader(ShardReader):
     def failure(self, outcome: Outcome) -> DatabaseError:
         """The error of a command that was not applied. Unless room was missing, a new tenure finds out what is so."""
         if outcome is Outcome.NO_ROOM:
-            return disk_full(self.oracle.full or f"the disk of node {self.leaders.host.node} is full")
-        self.leaders.renew(self)
+            return disk_full(self.oracle.full or f"the disk of node {self.host.node} is full")
+        self.renew()
         return MovedError()
 
     async def log(self, command: Command, holder: Holder | None = None) -> None:
@@ -370,7 +468,7 @@ class Leader(ShardReader):
         try:
             outcome = await self.ordered(command)
         except asyncio.CancelledError:
-            self.leaders.renew(self)  # nobody would note what the command has done
+            self.renew()  # nobody would note what the command has done
             raise
         finally:
             if holder is not None:

@@ -54,7 +54,7 @@ def lock_next(leader: Leader, call: LockNext) -> NextLocked:
     """Take a sequence's value and lock its key. A copy of the call gets the same value."""
     holder = _at_step(leader, call.txn, call.step)
     if holder.allocated is None or holder.allocated[0] != call.step:
-        allocated, span = leader.leaders.next_key(call.serial), leader.descriptor.span
+        allocated, span = leader.sql.next_key(call.serial), leader.descriptor.span
         keys = [allocated[1]] if allocated is not None and span.start <= allocated[1] < span.end else []
         granted = _take_free(leader, holder, keys, LockStrength.UPDATE)
         holder.allocated = call.step, NextLocked(None if allocated is None else allocated[0], keys, granted)
@@ -101,7 +101,7 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Grante
         await _wait_for_row(leader, holder, call)
     newest = await version_of(leader, key, INFINITY)
     while not leader.over and not leader.lease.held():
-        await leader.leaders.host.heard()
+        await leader.host.heard()
     _check_step(leader, holder, call)
     holder.locks[key] = newest[0]
     return Granted(leader.lock_epoch, [(True, newest)])
@@ -109,7 +109,7 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Grante
 
 async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
     """Return with the lock, after the transactions whose spans are in the way, and after the row's queue."""
-    key, txn, waits, now = call.key, call.txn, leader.leaders.waits, leader.leaders.client.now
+    key, txn, waits, now = call.key, call.txn, leader.waits, leader.now
     began = now()
     while True:
         _check_step(leader, holder, call)
@@ -143,7 +143,7 @@ def _committing_holders(leader: Leader, txn: TxnId, key: bytes, strength: LockSt
 
 async def _commits_ended(leader: Leader, call: LockRow) -> None:
     """Wait for the `Finish` of committing holders. They wait for no lock, so this closes no cycle."""
-    now = leader.leaders.client.now
+    now = leader.now
     end = now() + VERDICT_SECONDS
     while not leader.over and (holders := _committing_holders(leader, call.txn, call.key, call.strength)):
         if now() > end:  # so slow a commit frees its locks before it answers

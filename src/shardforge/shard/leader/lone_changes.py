@@ -36,6 +36,7 @@ from shardforge.shard.leader.lone_waits import LoneWait, Obstacle, has_row
 from shardforge.shard.leader.span_locks import spans_in_way
 from shardforge.shard.locks.locks import CONFLICTS, LockStrength
 from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.replica.turns import Turns
 from shardforge.shard.state.command import CommitEach, KeyValue, Outcome
 from shardforge.shard.state.weights import COMMAND_BYTES_MAX, size_of
 from shardforge.storage.newest_cache import Entry
@@ -119,7 +120,7 @@ class Batch(Writer):
     """The lone changes of one entry. All of them are committed, or none. It goes by the id of the first."""
 
     def __init__(self, leader: Leader, txn: TxnId) -> None:
-        super().__init__(leader)
+        self.leader = leader
         self.txn = txn
         self.locks: KeyTable[int] = KeyTable()
         """Its rows, each with the version that the next write replaces."""
@@ -188,7 +189,7 @@ class Batch(Writer):
         elif outcome is Outcome.NO_ROOM:
             leader.receipts.vacant.append(self._receipt)
         else:
-            leader.leaders.renew(leader)  # the next tenure finds the receipt, or knows that there is none
+            leader.renew()  # the next tenure finds the receipt, or knows that there is none
         self._end()
 
     def _announce(self) -> None:
@@ -221,7 +222,8 @@ class Batch(Writer):
 class LoneChanges:
     """The lone changes of one tenure that have no answer yet."""
 
-    def __init__(self, leader: Leader) -> None:
+    def __init__(self, leader: Leader, turns: Turns) -> None:
+        self._turns = turns
         self.running: dict[TxnId, Draft] = {}
         self.batches: dict[TxnId, Batch] = {}
         self.gathering: Batch | None = None
@@ -240,7 +242,7 @@ class LoneChanges:
         if leader.over:
             return
         try:
-            result = run_or_decline(leader.leaders.compute, draft.call.change, draft)
+            result = run_or_decline(leader.sql.compute, draft.call.change, draft)
         except Exception as error:  # noqa: BLE001
             failures.note(error)
             result = DECLINED
@@ -284,9 +286,9 @@ class LoneChanges:
         batch.size += size
         self.gathering = batch if batch.size < COMMAND_BYTES_MAX else None
         if batch.txn == draft.txn:
-            self._leader.leaders.allocation.add(batch)
+            self._leader.allocation.add(batch)
         else:
-            self._leader.leaders.host.turns.want()  # the pace of turns follows the number of changes
+            self._turns.want()  # the pace of turns follows the number of changes
 
     def conclude(self, draft: Draft, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
         """Answer a change for good, also one that has written nothing. Only the first copy gets the `refusal`."""

@@ -76,7 +76,7 @@ class LoneWait:
             self._deadline = self._deadline or loop.time() + timeout_ms / 1000
             self._timer = loop.call_later(max(0.0, self._deadline - loop.time()), end, lock_timeout())
         self._key, strength = obstacle
-        self._leave_queue = leader.leaders.waits.enqueue(leader.locks, self._key, txn, strength, txn, began_us, end)
+        self._leave_queue = leader.waits.enqueue(leader.locks, self._key, txn, strength, txn, began_us, end)
 
     def decline(self) -> None:
         """End the present wait, if there is one, and decline the change."""

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from shardforge.errors import NetworkError
 from shardforge.ids import Bounds, TxnId, incarnation_of
+from shardforge.rpc.calls import Calls
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.calls.messages import ForgetRecords, ListPending, Settle
 from shardforge.shard.calls.verdicts import ABORTED, verdict_of
@@ -43,8 +44,10 @@ LATE_MAX: Final = 100_000
 class Orphans:
     """One tenure's watch. Each job runs once at a time, and a later look repeats one that has failed."""
 
-    def __init__(self, leader: Leader) -> None:
+    def __init__(self, leader: Leader, client: ShardClient, calls: Calls) -> None:
         self._leader = leader
+        self._client = client
+        self._calls = calls
         self._jobs: dict[tuple[str, int], asyncio.Task[None]] = {}
 
     def _begin(self, kind: str, number: int, job: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -68,8 +71,8 @@ class Orphans:
         urgent: set[int] = set()
         for txn, holder in leader.holders.items():
             holder.ticks += 1
-            incarnation = incarnation_of(txn)
-            if holder.ticks >= OLD_TICKS and (contended or _is_awaited(leader, txn)):
+            incarnation, commit = incarnation_of(txn), leader.pending.commits.get(txn)
+            if holder.ticks >= OLD_TICKS and (contended or (commit is not None and commit.is_awaited)):
                 urgent.add(incarnation)
             elif holder.ticks % QUIET_TICKS and incarnation in leader.oracle.members:
                 continue
@@ -84,11 +87,11 @@ class Orphans:
         if leader.has_strays:
             self._begin("records", 0, self._forget_strays)
         if max(len(leader.repeated), len(leader.ended)) > LATE_MAX:
-            leader.leaders.renew(leader)
+            leader.renew()
 
     async def _living(self, incarnation: int, txns: list[TxnId]) -> set[TxnId]:
         node = self._leader.oracle.members.get(incarnation)
-        living = [] if node is None else await self._leader.leaders.calls.to(node, LIVING, txns)
+        living = [] if node is None else await self._calls.to(node, LIVING, txns)
         return set(living)
 
     async def _ask(self, incarnation: int, txns: list[TxnId], *, urgent: bool) -> None:
@@ -124,16 +127,16 @@ class Orphans:
 
     async def _settle(self, commit: PendingCommit) -> None:
         leader = self._leader
-        decided = await leader.leaders.client.ask_at(commit.anchor, Settle(commit.txn, commit.anchor))
+        decided = await self._client.ask_at(commit.anchor, Settle(commit.txn, commit.anchor))
         assert decided.timestamp is not None, "Settle leaves a record"
         leader.ended.add(commit.txn)
-        leader.leaders.orphans_resolved += 1
+        leader.counters.orphans_resolved += 1
         await finish_slowly(leader, commit.txn, verdict_of(decided.timestamp), ahead=True)
 
     async def _sweep_receipts(self) -> None:
         leader, receipts = self._leader, self._leader.receipts
         before = list(receipts.answers)
-        await leader.leaders.clock.sleep(RECEIPTS_SECONDS)
+        await leader.clock.sleep(RECEIPTS_SECONDS)
         for incarnation, txns in groupby(sorted(receipts.answers.keys() & before), incarnation_of):
             self._begin("answers", incarnation, partial(self._confirm, incarnation, list(txns)))
         if spent := receipts.take_spent():
@@ -147,7 +150,7 @@ class Orphans:
 
     async def _forget_strays(self) -> None:
         leader = self._leader
-        await leader.leaders.clock.sleep(STRAYS_SECONDS)
+        await leader.clock.sleep(STRAYS_SECONDS)
         leader.has_strays, swept = False, False
         try:
             swept = await self.sweep_records()
@@ -167,17 +170,12 @@ class Orphans:
         living: set[TxnId] = set()
         for incarnation, txns in groupby(sorted(anchors), incarnation_of):
             living |= await self._living(incarnation, list(txns))
-        needed = living | await pending_in(leader.leaders.client, [(KEY_SPACE_START, KEY_SPACE_END)])
+        needed = living | await pending_in(self._client, [(KEY_SPACE_START, KEY_SPACE_END)])
         forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
         return not any(
             leader.expects_late_calls(txn) or incarnation_of(txn) not in leader.oracle.members
             for txn in needed & anchors.keys()
         )
-
-
-def _is_awaited(leader: Leader, txn: TxnId) -> bool:
-    commit = leader.pending.commits.get(txn)
-    return commit is not None and commit.is_awaited
 
 
 async def pending_in(client: ShardClient, spans: Iterable[Bounds]) -> set[TxnId]:

@@ -28,18 +28,17 @@ async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
 
     Nobody is held back for a transaction that is still open. Raises 57P03 when one is open after so many seconds.
     """
-    now, clock = leader.leaders.client.now, leader.leaders.clock
-    began = now()
+    began = leader.now()
     leader.pausing_loads += 1
     try:
         while leader.occupied:
             ends_by_itself = leader.pending.commits and not has_open_stream(leader)
-            if now() - began > seconds + (LOADS_SECONDS_MAX if ends_by_itself else 0):
+            if leader.now() - began > seconds + (LOADS_SECONDS_MAX if ends_by_itself else 0):
                 raise ConsensusError(
                     f"shard {leader.replica.id} holds what a large transaction has written",
                     hint="Try again when it has ended.",
                 )
-            await clock.sleep(POLL_SECONDS)
+            await leader.clock.sleep(POLL_SECONDS)
             leader.check()
         yield
     finally:
@@ -49,7 +48,7 @@ async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
 async def load_admitted(leader: Leader, txn: TxnId) -> None:
     """Return when a load or a large transaction may begin in the shard. Raises MovedError."""
     while leader.pausing_loads and not has_open_stream(leader) and txn not in leader.streams and not _awaited(leader):
-        await leader.leaders.clock.sleep(POLL_SECONDS)
+        await leader.clock.sleep(POLL_SECONDS)
         leader.check()
 
 

@@ -54,7 +54,7 @@ from shardforge.shard.calls.messages import (
     VersionsIn,
 )
 from shardforge.shard.leader.leader import Leader, lost_locks
-from shardforge.shard.replica.reader import LargeRowError, overlaid, too_old
+from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid, too_old
 from shardforge.shard.state.command import KeyValue, intent_at
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -86,7 +86,7 @@ log = logging.getLogger("shardforge.shard")
 def _admit(leader: Leader, timestamp: Timestamp) -> None:
     """Raise unless the shard has all versions from a timestamp on. Whoever has yielded asks again."""
     leader.check()
-    if timestamp < leader.replica.collected:
+    if timestamp < leader.machine.collected:
         raise too_old()
     if timestamp != INFINITY:
         leader.oracle.hear(timestamp)
@@ -94,7 +94,7 @@ def _admit(leader: Leader, timestamp: Timestamp) -> None:
 
 def _read_index(leader: Leader, timestamp: Timestamp) -> int:
     _admit(leader, timestamp)
-    return leader.replica.applied if timestamp != INFINITY and leader.closed_below(timestamp) == timestamp else 0
+    return leader.machine.applied if timestamp != INFINITY and leader.closed_below(timestamp) == timestamp else 0
 
 
 def read_index_for(reader: NodeId, leader: Leader | None, tenure: int, timestamp: Timestamp) -> int:
@@ -103,7 +103,7 @@ def read_index_for(reader: NodeId, leader: Leader | None, tenure: int, timestamp
         return 0
     index = _read_index(leader, timestamp)
     if index:
-        leader.replica.tell_commits(reader)
+        leader.replica.group.tell_commits(reader)
     return index
 
 
@@ -127,9 +127,9 @@ async def version_of(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry:
     return _small_version(leader, key, timestamp) or await leader.read_slowly(key, timestamp)
 
 
-def _small_version(leader: Leader, key: bytes, timestamp: Timestamp) -> Entry | None:
+def _small_version(shard: ShardReader, key: bytes, timestamp: Timestamp) -> Entry | None:
     try:
-        return leader.try_version(key, timestamp)
+        return shard.try_version(key, timestamp)
     except LargeRowError:
         return None
 
@@ -172,7 +172,7 @@ def run_query(leader: Leader, call: RunQuery) -> QueryRows | ChangeDeclined:
     leader.load.asked(call.prefix)
     requests = leader.load.requests
     try:
-        return run_or_decline(leader.leaders.query, call.query)
+        return run_or_decline(leader.sql.query, call.query)
     except Exception as error:  # noqa: BLE001
         failures.note(error)
         return DECLINED
@@ -215,7 +215,7 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
             overlay: list[KeyValue] = []
             if not page.quiet and leader.pending.visible_in(start, end, call.timestamp):
                 page.close()
-                low, high, values = await _settled_part(leader, start, end, call.timestamp, call.reverse)
+                low, high, values = await _decided_part(leader, start, end, call.timestamp, call.reverse)
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
                 count = call.rows_max
                 if 0 < count < len(overlay) and not call.remote_filter:  # or a LIMIT would get all of the intents
@@ -239,7 +239,7 @@ class _Page:
         self._leader = leader
         self._reverse: bool = call.reverse
         self._most: int = call.most
-        self._passes = _filter_of(leader, call.remote_filter)
+        self._passes = _filter_of(leader.sql.remote_filters, call.remote_filter)
         self._versions = VersionScan(call.timestamp, call.reverse)
         self._walk: Walk | None = None
         self._rows_left: int = call.rows_max
@@ -297,7 +297,7 @@ async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Salvaged:
     high, lost = call.end, None
     values: Values = {}
     try:
-        _, high, values = await preemptible(_settled_part(leader, call.start, high, call.timestamp, False))
+        _, high, values = await preemptible(_decided_part(leader, call.start, high, call.timestamp, False))
     except DamageError:  # what is committed there, and not resolved yet, is lost
         lost = Gap(call.start, None, None)
     rows_from = partial(_rows, leader.engine, high, call.timestamp)
@@ -311,15 +311,15 @@ def _rows(engine: Engine, end: bytes, timestamp: Timestamp, start: bytes) -> Ite
         yield key, value
 
 
-def _filter_of(leader: Leader, data: bytes) -> Passes | None:
+def _filter_of(remote_filters: RemoteFilters, data: bytes) -> Passes | None:
     try:
-        return leader.leaders.remote_filters(data) if data else None
+        return remote_filters(data) if data else None
     except DatabaseError as error:  # the caller checks every row again
         log.debug("a filter cannot be read, so all rows are sent: %s", error)
         return None
 
 
-async def _settled_part(
+async def _decided_part(
     leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool
 ) -> tuple[bytes, bytes, Values]:
     """Wait for a span's open commits. Return its first part, and what is committed there but not in the engine."""
@@ -345,10 +345,10 @@ async def _settled_part(
     return low, high, overlay
 
 
-def _add_intents(leader: Leader, low: bytes, high: bytes, found: dict[TxnId, Values], reverse: bool) -> Bounds:
+def _add_intents(shard: ShardReader, low: bytes, high: bytes, found: dict[TxnId, Values], reverse: bool) -> Bounds:
     """Add the intents of some transactions to `found`; the bounds of the part where these are all. It yields."""
     left, size = INTENTS_MAX, 0  # those of other transactions count too: they take as long to read
-    for key, intent in leader.intents(low, high, reverse=reverse):
+    for key, intent in shard.intents(low, high, reverse=reverse):
         if intent.txn in found:
             found[intent.txn][key] = intent.value
         left, size = left - 1, size + len(intent.value or b"")
@@ -436,7 +436,7 @@ async def landmarks_in(leader: Leader, call: LandmarksIn) -> Landmarks:
     if start >= end:
         return Landmarks([])
     slices = await off_loop(
-        leader.leaders.blocking, partial(leader.engine.weights, *mvcc.versions_of(start, end)), "read a shard"
+        leader.blocking, partial(leader.engine.weights, *mvcc.versions_of(start, end)), "read a shard"
     )
     return Landmarks([mvcc.key_of(key) for key, _ in slices or []])
 
@@ -459,10 +459,10 @@ async def close(leader: Leader, call: Close) -> ClosedAt:
                 continue
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
                 await leader.wait_for(commit)
-        leader.replica.tell_commits()
-    return ClosedAt(leader.closed_below(call.timestamp), leader.replica.applied)
+        leader.replica.group.tell_commits()
+    return ClosedAt(leader.closed_below(call.timestamp), leader.machine.applied)
 
 
 def describe(leader: Leader, _call: Describe) -> Description:
     """Give the shard's members and size, and how far its garbage is collected."""
-    return Description(leader.replica.members, leader.replica.size_bytes, leader.replica.ledger.collected)
+    return Description(leader.replica.group.members, leader.machine.size_bytes, leader.machine.ledger.collected)

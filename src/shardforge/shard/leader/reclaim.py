@@ -17,10 +17,11 @@ import msgspec
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD, NodeId, Timestamp, TxnId
-from shardforge.rpc.calls import Method
+from shardforge.rpc.calls import Calls, Method
 from shardforge.rpc.retry import Backoff, retry
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible, yield_now
 from shardforge.shard.calls.messages import Location, MovedError
+from shardforge.shard.client.client import ShardClient
 from shardforge.shard.leader.bulk_loads import back_to_streaming
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
@@ -28,6 +29,7 @@ from shardforge.shard.leader.recovery import recover_pending, recover_receipts
 from shardforge.shard.leader.span_locks import hold_spans
 from shardforge.shard.locks.key_spans import SpanLock
 from shardforge.shard.locks.locks import LockStrength
+from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.state.command import Miss, Outcome
 from shardforge.storage.damage import DamageError
 
@@ -59,27 +61,30 @@ LIVING: Final = Method("shard.living", list[TxnId], list[TxnId], ANSWER_SECONDS)
 """Asks a process which of these transactions have not ended."""
 
 
-async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
+async def begin_tenure(
+    leader: Leader, former: NodeId | None, client: ShardClient, calls: Calls, authority: Authority
+) -> None:
     """Find the shard's intents, allocate the tenure, reclaim the locks, and open. `former`: the previous leader."""
-    leaders, attempts = leader.leaders, count()
+    attempts = count()
 
     def failed(error: DatabaseError) -> bool:
         log.debug("shard %d is not served yet: %s", leader.replica.id, error)
         if isinstance(error, DamageError):
-            leaders.host.resign_where_damaged()
+            leader.host.resign_where_damaged()
         return True
 
-    await retry(lambda: _take_office(leader, first=next(attempts) == 0), BACKOFF, leaders.clock, when=failed)
-    leaders.client.learn(leader.location, LocalLeader(leader))
+    await retry(lambda: _take_office(leader, client, authority, next(attempts)), BACKOFF, leader.clock, when=failed)
+    client.learn(leader.location, LocalLeader(leader))
     # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
     members = leader.oracle.members
     asked = {
-        incarnation: leader.tasks.spawn(_claims_of(leader, incarnation, node)) for incarnation, node in members.items()
+        incarnation: leader.tasks.spawn(_claims_of(calls, leader.location, incarnation, node))
+        for incarnation, node in members.items()
     }
     if asked:
         await asyncio.wait(asked.values(), timeout=FORMER_LEADER_SECONDS)
         for incarnation, task in asked.items():
-            if members[incarnation] == former and not leader.replica.followers().get(members[incarnation], 1):
+            if members[incarnation] == former and not leader.replica.group.followers().get(members[incarnation], 1):
                 task.cancel()
         await asyncio.wait(asked.values())
     missed = [incarnation for incarnation, task in asked.items() if task.cancelled() or task.exception()]
@@ -92,38 +97,38 @@ async def begin_tenure(leader: Leader, former: NodeId | None) -> None:
     leader.changed.send()
 
 
-async def _take_office(leader: Leader, *, first: bool) -> None:
+async def _take_office(leader: Leader, client: ShardClient, authority: Authority, attempt: int) -> None:
     replica = leader.replica
     # Whatever an earlier tenure of this replica has proposed comes before this entry.
     if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:
         raise MovedError
     if replica.id == META_SHARD:
-        leader.leaders.authority.begin(replica)
-    with _awaited(leader) if first else nullcontext():  # nobody waits for a leader that fails again and again
-        await preemptible(recover_pending(leader, leader.leaders.blocking))
+        authority.begin(replica)
+    # Callers wait only for the first attempt, and not for a leader that fails again and again.
+    with nullcontext() if attempt else _awaited(client, leader.location):
+        await preemptible(recover_pending(leader, leader.blocking))
         await run_preemptible(recover_receipts, leader, leader.receipts)
     tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
     while not leader.lease.held():  # so the next leader allocates a later one
-        await leader.leaders.host.heard()
-    leader.tenure, replica.prepared = tenure, leader.prepared
+        await leader.host.heard()
+    leader.tenure, replica.machine.prepared = tenure, leader.prepared
 
 
 @contextmanager
-def _awaited(leader: Leader) -> Iterator[None]:
+def _awaited(client: ShardClient, location: Location) -> Iterator[None]:
     """Keep the shard's callers from giving up. Finding the intents of a large transaction may take long."""
-    recovering, location = leader.leaders.client.recovering, leader.location
-    recovering.append(location)
+    client.recovering.append(location)
     try:
         yield
     finally:
-        recovering.remove(location)
+        client.recovering.remove(location)
 
 
-async def _claims_of(leader: Leader, incarnation: int, node: NodeId) -> list[ReclaimedLock]:
+async def _claims_of(calls: Calls, location: Location, incarnation: int, node: NodeId) -> list[ReclaimedLock]:
     claims: list[ReclaimedLock] = []
     page, more = 0, True
     while more:
-        some, more = await leader.leaders.calls.to(node, LOCK_RECLAIM, (incarnation, leader.location, page))
+        some, more = await calls.to(node, LOCK_RECLAIM, (incarnation, location, page))
         claims += some
         page += 1
         await yield_now()
@@ -133,7 +138,7 @@ async def _claims_of(leader: Leader, incarnation: int, node: NodeId) -> list[Rec
 async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
     if not leader.stands(claim.txn, claim.lock_epoch):
         # A merged shard has the missed reclaims of both halves, so one of them may cost a lock of the other half.
-        leader.leaders.locks_lost += bool(leader.descriptor.absorbed)
+        leader.counters.locks_lost += bool(leader.descriptor.absorbed)
         return
     if claim.txn in leader.ended:
         return
@@ -159,8 +164,8 @@ async def count_missed(leader: Leader, incarnations: Sequence[int], lock_epoch: 
         leader.replica.id,
         [members.get(incarnation) for incarnation in incarnations],
     )
-    dead = [incarnation for incarnation in leader.replica.ledger.missed if incarnation not in members]
+    dead = [incarnation for incarnation in leader.machine.ledger.missed if incarnation not in members]
     try:
         await leader.log(Miss(lock_epoch, incarnations, dead))
     finally:  # the next leader may apply the entry
-        leader.leaders.locks_lost += len(incarnations)
+        leader.counters.locks_lost += len(incarnations)

@@ -31,7 +31,7 @@ log = logging.getLogger("shardforge.store")
 
 def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tuple[bytes, Intent]]:
     """The intents of a span; of a damaged shard that no other node has, those that can be read."""
-    members, end = shard.replica.members, min(end, shard.descriptor.span.end)
+    members, end = shard.replica.group.members, min(end, shard.descriptor.span.end)
     at = max(at, shard.descriptor.span.start)
     try:
         for key, intent in shard.intents(at, end):
@@ -43,7 +43,7 @@ def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tupl
         log.error("shard %d: intents may be lost: %s", shard.replica.id, error)
     else:
         return
-    engine = shard.replica.engine
+    engine = shard.machine.engine
     while at < end:
         pairs, _, at = read_past(lambda start: mvcc.intents(engine, start, end), at, end, INTENTS_A_TURN)
         for key, data in pairs:
@@ -55,7 +55,7 @@ def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
     try:
         receipts.inherit(mvcc.receipts(Sparse(shard.engine)))
     except DamageError:
-        if not shard.replica.only_copy:
+        if not shard.replica.group.only_copy:
             raise
         receipts.whole = False
 

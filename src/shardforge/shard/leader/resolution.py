@@ -83,7 +83,7 @@ class Resolution:
             if step:
                 self._step(self._leader.propose)
         else:
-            self._leader.leaders.renew(self._leader)  # the next tenure finds what is left
+            self._leader.renew()  # the next tenure finds what is left
         self._end_if_done()
 
     def _end_if_done(self) -> None:

@@ -1,49 +1,50 @@
-"""The leaders of one node: it begins a tenure for each replica that leads, ends it, and passes calls to it."""
+"""The leaders of one node: a tenure begins for each replica that leads, and ends when it ceases to."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
 from functools import partial
-from typing import Any, TypeVar
 
-from shardforge.errors import DatabaseError, declared_dead
 from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls import messages
-from shardforge.shard.calls.messages import Answer, Call, Handled, Handler, MovedError, Renew, TxnCall
-from shardforge.shard.calls.replies import Later
+from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
-from shardforge.shard.leader import (
-    bulk_loads,
-    commits,
-    endings,
-    locking,
-    lone_changes,
-    orphans,
-    reads,
-    stored,
-    validation,
-)
+from shardforge.shard.leader import bulk_loads, commits, endings, locking, lone_changes, reads, stored, validation
 from shardforge.shard.leader.allocation import Allocation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
-from shardforge.shard.leader.orphans import Orphans
-from shardforge.shard.leader.reads import RemoteFilters
+from shardforge.shard.leader.orphans import TICK_SECONDS, Orphans
 from shardforge.shard.leader.reclaim import begin_tenure
 from shardforge.shard.locks.waits import LockWaits
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Command, Outcome
-from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineClosedError
 
-A = TypeVar("A", bound=Answer)
+
+class SqlHooks:
+    """The functions by which leaders have SQL evaluated. The SQL layer sets them; until then each declines."""
+
+    def __init__(self, remote_filters: reads.RemoteFilters) -> None:
+        self.remote_filters = remote_filters
+        self.next_key: locking.NextKey = lambda _: None
+        self.compute: lone_changes.Compute = lambda _change, _draft: messages.DECLINED
+        self.query: reads.Query = lambda _query: messages.DECLINED
+
+
+class TenureCounters:
+    """The metrics of all tenures of one node."""
+
+    def __init__(self) -> None:
+        self.reclaims = 0
+        self.locks_lost = 0
+        """Counts each missed reclaim, each death of a process with locks, and each commit aborted for its silence."""
+        self.orphans_resolved = 0
 
 
 class Leaders:
@@ -58,31 +59,24 @@ class Leaders:
         clock: Clock,
         blocking: Blocking,
         retention_us: int,
-        remote_filters: RemoteFilters,
+        remote_filters: reads.RemoteFilters,
     ) -> None:
         self.host = client.host
         self.client = client
-        self.authority = authority
+        self._authority = authority
         self.oracle = oracle
         self.calls = calls
         self.clock = clock
         self.blocking = blocking
-        self.remote_filters = remote_filters
-        self.next_key: locking.NextKey = lambda _: None
-        """Set by the sequences of each membership."""
-        self.compute: lone_changes.Compute = lambda _change, _draft: messages.DECLINED
-        self.query: reads.Query = lambda _query: messages.DECLINED
-        """The SQL layer sets both."""
+        self.sql = SqlHooks(remote_filters)
         self.led: dict[ShardId, Leader] = {}
         self.listeners: list[CommitListener] = []
         self.allocation = Allocation(oracle, self.host.turns)
         self.waits = LockWaits()
         self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
-        self.reclaims = 0
-        self.locks_lost = 0
-        """Reclaims that a process has missed, its death while it held locks, and commits aborted for its silence."""
-        self.orphans_resolved = 0
-        self._tasks = Tasks()
+        self.counters = TenureCounters()
+        self.call_tasks = Tasks()
+        """The tasks of calls that wait. They outlive their tenure, so that their callers get an answer."""
         self._inbox = Inbox(self.led, client.network, self.host.peers)
         self._orphans: dict[ShardId, Orphans] = {}
         self._orphans_lull = Lull()
@@ -91,7 +85,7 @@ class Leaders:
         self._reshaping: list[ShardId] = []
         self._members: dict[int, NodeId] = {}
         self._stopped = False
-        self._handlers: dict[type, Handler] = {}
+        self.handlers: dict[type, Handler[Leader]] = {}
         self.handle(
             messages.ReadKeys.answered_by(reads.read_keys),
             messages.ScanSpans.answered_by(reads.scan_spans),
@@ -133,78 +127,9 @@ class Leaders:
 
     # ---- calls -----------------------------------------------------------------------------------
 
-    def handle(self, *handlers: tuple[type, Handler]) -> None:
+    def handle(self, *handlers: tuple[type, Handler[Leader]]) -> None:
         """Let handlers answer further kinds of calls. Each is called again after the repair of damage that it meets."""
-        self._handlers.update(handlers)
-
-    def answer(self, leader: Leader, call: Call[A]) -> Handled[A]:
-        """Carry out a call for a caller that awaits what has to wait. Raises the refusal."""
-        answer = self._try_answer(leader, call)
-        return answer if isinstance(answer, (Answer, Later)) else self._answer_later(leader, call, answer)
-
-    def begin(self, leader: Leader, call: Call[A]) -> A | DatabaseError | Later[A]:
-        """Carry out a call for a caller that takes a callback. What has to wait gets a task."""
-        try:
-            answer = self._try_answer(leader, call)
-        except DatabaseError as error:
-            return error
-        if isinstance(answer, Later) or isinstance(answer, Answer):  # noqa: SIM101 - the first check is native
-            return answer
-        later: Later[A] = Later()
-        self.resume(leader, call, later, answer)
-        return later
-
-    def resume(self, leader: Leader, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
-        """Let a task do the rest of a call, or all of it, and settle `later`."""
-        task = self._tasks.spawn(self._answer_later(leader, call, rest))
-        if rest is not None:
-            task.add_done_callback(lambda _: rest.close())  # a task that is cancelled early never awaits it
-        later.settle_by(task)
-
-    def _try_answer(self, leader: Leader, call: Call[A]) -> Handled[A] | None:
-        try:
-            return self._handlers[type(call)](leader, call) if self._takes(leader, call) else None
-        except DamageError:
-            return None
-
-    def _takes(self, leader: Leader, call: Call[Answer]) -> bool:
-        if isinstance(call, TxnCall) and not (leader.open and incarnation_of(call.txn) in self.oracle.members):
-            return False
-        return not leader.over and leader.lease.held(type(call) is Renew)
-
-    async def _answer_later(self, leader: Leader, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
-        while True:
-            damage: DamageError | None = None
-            try:
-                if begun is not None:
-                    return await begun
-                await self._admit(leader, call)
-                answer: Handled[A] = self._handlers[type(call)](leader, call)
-                if isinstance(answer, Later):
-                    return await answer.wait()
-                return answer if isinstance(answer, Answer) else await answer
-            except DamageError as error:
-                damage = error
-            except MovedError:
-                self.renew(leader)  # its caller never comes back to this tenure
-                raise
-            except EngineClosedError:
-                leader.check()
-                raise
-            begun = None
-            await leader.replaced(damage)
-
-    async def _admit(self, leader: Leader, call: Call[Answer]) -> None:
-        while not self._takes(leader, call):
-            leader.check()
-            if not isinstance(call, TxnCall) or not leader.lease.held():
-                await self.host.heard()
-            elif not leader.open:
-                await leader.changed.wait()
-            else:
-                await self.oracle.refresh()  # the process may have joined a moment ago
-                if incarnation_of(call.txn) not in self.oracle.members:
-                    raise declared_dead()
+        self.handlers.update(handlers)
 
     # ---- tenures ---------------------------------------------------------------------------------
 
@@ -219,25 +144,25 @@ class Leaders:
             listeners.remove(listener)
 
     def _on_change(self, replica: Replica) -> None:
-        self.authority.on_change(replica)
+        self._authority.on_change(replica)
         shard, leader = replica.id, self.led.get(replica.id)
-        if replica.lead is not None and replica.lead != self.host.node:
-            self._former[shard] = replica.lead
+        if replica.group.lead is not None and replica.group.lead != self.host.node:
+            self._former[shard] = replica.group.lead
         if leader is not None:
             leader.lease.drop()
             leader.changed.send()
             if leader.replica.led_term == leader.term and leader.descriptor.epoch == leader.replica.descriptor.epoch:
                 return
             self._end(leader)
-        if replica.led_term and not replica.sealed and shard not in self._reshaping and not self._stopped:
+        if replica.led_term and not replica.machine.sealed and shard not in self._reshaping and not self._stopped:
             leader = self.led[shard] = Leader(self, replica)
-            self._orphans[shard] = Orphans(leader)
+            self._orphans[shard] = Orphans(leader, self.client, self.calls)
             self.garbage.adopt(leader)
-            self.reclaims += 1
+            self.counters.reclaims += 1
             _ = leader.tasks.spawn(self._begin(leader, self._former.pop(shard, None)))
 
     async def _begin(self, leader: Leader, former: NodeId | None) -> None:
-        await begin_tenure(leader, former)
+        await begin_tenure(leader, former, self.client, self.calls, self._authority)
         self._orphans[leader.replica.id].tick()
 
     def _end(self, leader: Leader) -> None:
@@ -274,14 +199,14 @@ class Leaders:
             self._orphans_lull.end()
             for leader in self.led.values():
                 leader.has_strays = True
-                self.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
+                self.counters.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
 
     async def watch(self) -> None:
         """Look after slow calls and orphans, until cancelled."""
         while True:
-            await self.clock.sleep(self.host.pause(orphans.TICK_SECONDS))
+            await self.clock.sleep(self.host.pause(TICK_SECONDS))
             self._inbox.tick()
-            self.client.tick(orphans.TICK_SECONDS)
+            self.client.tick(TICK_SECONDS)
             self._tick_orphans()
 
     def _tick_orphans(self) -> None:
@@ -298,6 +223,6 @@ class Leaders:
         ended = list(self.led.values())
         for leader in ended:
             self._end(leader)
-        await self._tasks.stop()
+        await self.call_tasks.stop()
         for leader in ended:
             await leader.tasks.stop()

@@ -46,7 +46,7 @@ def hold_spans(leader: Leader, holder: Holder, locks: Sequence[SpanLock]) -> Non
     leader.spans[holder.txn] = HeldSpans(holder.txn, key, locks)
     leader.locks.impose(key, holder.txn, LockStrength.UPDATE)
     holder.locks[key] = 0
-    for wait in list(leader.leaders.waits.numbered.values()):
+    for wait in list(leader.waits.numbered.values()):
         if wait.table is leader.locks:  # or it would get a row whose lock is given back
             wait.fail(SpansChangedError())
 

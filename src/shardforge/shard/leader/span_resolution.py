@@ -47,7 +47,7 @@ class SpanResolution:
             while self._spans.bounds:
                 await self._step()
         except DatabaseError:
-            leader.leaders.renew(leader)  # the next tenure finds what is left
+            leader.renew()  # the next tenure finds what is left
             raise
         if self._commit is not None:
             leader.pending.close(self._commit)
@@ -89,7 +89,7 @@ class SpanResolution:
     def _applied(self, applied: asyncio.Future[None], outcome: Outcome) -> None:
         keys = self._under_way.pop(applied)
         if outcome is not Outcome.APPLIED:
-            self._leader.leaders.renew(self._leader)
+            self._leader.renew()
         elif self._commit is not None:
             self._leader.pending.release(self._commit, keys)
         settle(applied, None)

@@ -35,7 +35,7 @@ async def read_portion(leader: Leader, call: ReadPortion) -> Portion:
 
 async def measure(leader: Leader, call: Measure) -> Measured:
     """Estimate the rows and bytes of some spans from samples. It waits for no commit."""
-    passes = leader.leaders.remote_filters(call.remote_filter) if call.remote_filter else None
+    passes = leader.sql.remote_filters(call.remote_filter) if call.remote_filter else None
     amount = await run_preemptible(
         stored_amount, leader.engine, call, None if passes is None else lambda key: passes(key, b"")
     )

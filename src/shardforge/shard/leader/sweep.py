@@ -56,7 +56,7 @@ class Sweep:
         return len(keys)
 
     def _next_garbage(self, horizon: Timestamp) -> list[bytes]:
-        outline, end = Outline(self._replica.engine), self._replica.descriptor.span.end
+        outline, end = Outline(self._replica.machine.engine), self._replica.descriptor.span.end
         found = mvcc.garbage(outline, self._at, end, horizon, self._pairs_max, until=self._until, run_preemptible=True)
         others = [key for key in each(found.keys) if not is_stone(mvcc.key_of(key), self._draw)]
         keys = others if self.is_much(len(others)) else found.keys

@@ -14,6 +14,7 @@ from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.calls.messages import DONE, Check, Done, Handled, Reads
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
@@ -60,7 +61,7 @@ async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp
         if not number % CHECKS_A_TURN:
             await yield_now()
         leader.check()
-    if since < leader.replica.collected:  # a deletion may have left no trace
+    if since < leader.machine.collected:  # a deletion may have left no trace
         raise _dependency_failure()
 
 
@@ -77,22 +78,22 @@ def try_check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) 
     return False
 
 
-def _key_changed(leader: Leader, txn: TxnId, key: bytes, since: Timestamp, until: Timestamp) -> bool:
-    commit = leader.pending.on(key)
+def _key_changed(shard: ShardReader, txn: TxnId, key: bytes, since: Timestamp, until: Timestamp) -> bool:
+    commit = shard.pending.on(key)
     while commit is not None:
         if commit.txn != txn and _may_fall_in(commit, since, until):
             return True
         commit = commit.below.get(key)
-    return since < leader.changed_at(key)
+    return since < shard.changed_at(key)
 
 
 async def _span_changed(
-    leader: Leader, txn: TxnId, start: bytes, end: bytes, since: Timestamp, until: Timestamp
+    shard: ShardReader, txn: TxnId, start: bytes, end: bytes, since: Timestamp, until: Timestamp
 ) -> bool:
-    for commit in leader.pending.commits.values():
+    for commit in shard.pending.commits.values():
         if commit.txn != txn and _may_fall_in(commit, since, until) and commit.touches(start, end):
             return True
-    for number, found in enumerate(mvcc.version_portions(Outline(leader.engine), start, end, since, until)):
+    for number, found in enumerate(mvcc.version_portions(Outline(shard.engine), start, end, since, until)):
         if found:
             return True
         if number:

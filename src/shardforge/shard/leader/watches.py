@@ -11,7 +11,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import count
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias, cast
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, Timestamp
@@ -19,10 +19,10 @@ from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
 from shardforge.shard.calls.watch_messages import Pull, Pulled
+from shardforge.shard.client.door import Door
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.service import Leaders
-from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.locks.pending import Pending, PendingCommit
 
 PAGE_HINTS = 5000
 CHECK_SECONDS: Final = 10.0
@@ -102,7 +102,7 @@ class Watch:
         if call.watch == self.number:
             self.forget(call.taken)
         self._armed = True
-        commits = _pending_in_spans(self._leader, call)
+        commits = _pending_in_spans(self._leader.pending, call)
         closed = min(
             [call.timestamp, *(Timestamp(one.timestamp - 1) if one.timestamp else one.floor for one in commits)]
         )
@@ -113,18 +113,18 @@ class Watch:
         return Pulled(self.number, self.floor, self.hints[:PAGE_HINTS], len(self.hints) > PAGE_HINTS, closed, pending)
 
 
-def _pending_in_spans(leader: Leader, call: Pull) -> list[PendingCommit]:
+def _pending_in_spans(pending: Pending, call: Pull) -> list[PendingCommit]:
     """The pending commits that a reader of the spans has to heed (rule R2)."""
     return [
         commit
-        for commit in leader.pending.commits.values()
+        for commit in pending.commits.values()
         if commit.hides_from(call.timestamp) and any(commit.touches(start, end) for start, end in call.spans)
     ]
 
 
-def watch_of(leader: Leader | LocalLeader, node: NodeId, watcher: int) -> Watch | None:
+def watch_of(leader: Leader | Door, node: NodeId, watcher: int) -> Watch | None:
     """A watcher's watch at a leader."""
-    listeners = (leader.leader if isinstance(leader, LocalLeader) else leader).listeners
+    listeners = (leader if isinstance(leader, Leader) else cast("Leader", leader.applied)).listeners
     return next((one for one in listeners if isinstance(one, Watch) and one.owner == (node, watcher)), None)
 
 
@@ -165,7 +165,7 @@ class Watches:
 
     async def _on_pull(self, leader: Leader, call: Pull) -> Pulled:
         leader.oracle.hear(call.timestamp)  # what is prewritten from now on is later
-        for commit in _pending_in_spans(leader, call) if call.pending_max is None else ():
+        for commit in _pending_in_spans(leader.pending, call) if call.pending_max is None else ():
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
                 await leader.wait_for(commit)
         leader.check()

@@ -49,9 +49,9 @@ class ControllerState:
         self.meta = meta
         self.term = meta.led_term
         self.lease = Lease(host, meta, clock)
-        window = record_of(meta.engine, WINDOW_ANCHOR, WINDOW_RECORD)
+        window = record_of(meta.machine.engine, WINDOW_ANCHOR, WINDOW_RECORD)
         self.timestamps = TimestampOracle(Timestamp(0) if window is None else window.timestamp)
-        self.timeline = timeline_in(meta.engine)
+        self.timeline = timeline_in(meta.machine.engine)
         self.time = ClusterTime(clock, on_jump)
         self.extending = False
         self.silences: dict[int, float] = {}
@@ -103,7 +103,7 @@ class Authority:
         """This node leads the meta shard. Raises DamageError."""
         if self.state is None:
             self.state = ControllerState(self._host, meta, self._clock, self.time_wanted.send)
-            self.on_roster(meta.ledger.roster)
+            self.on_roster(meta.machine.ledger.roster)
             self.on_timeline(self.state.timeline)
             self.time_wanted.send()
 
@@ -129,7 +129,7 @@ class Authority:
         horizon: Horizon | None = None,
     ) -> News:
         """The answer, with what the caller lacks of the roster and the timeline, as far as its call tells."""
-        roster = state.meta.ledger.roster
+        roster = state.meta.machine.ledger.roster
         if call is None:
             return News(numbers, state.timestamps.last, roster, horizon, None)
         changed = None if roster.version == call.version else roster
@@ -243,7 +243,7 @@ class Authority:
     async def join(self, call: Join) -> News:
         """Replace a node's incarnation, and answer when the roster is replicated. An excluded node gets none."""
         state = await self._turn_to_enrol()
-        roster = state.meta.ledger.roster
+        roster = state.meta.machine.ledger.roster
         if roster.incarnation_at(call.node) != call.former or call.node in self.excluded:
             return self._news(state, [])
         incarnation = roster.last_incarnation % INCARNATIONS_MAX + 1
@@ -255,7 +255,7 @@ class Authority:
     async def leave(self, call: Leave) -> News:
         """Take a process off the roster. A late copy finds it gone, and changes nothing."""
         state = await self._turn_to_enrol()
-        if call.incarnation in state.meta.ledger.roster.members:
+        if call.incarnation in state.meta.machine.ledger.roster.members:
             await self._enrol(state, [call.incarnation], {})
         return self._news(state, [])
 
@@ -267,7 +267,7 @@ class Authority:
         return state
 
     async def _enrol(self, state: ControllerState, gone: list[int], new: dict[int, NodeId]) -> None:
-        before = state.meta.ledger.roster
+        before = state.meta.machine.ledger.roster
         members = {incarnation: node for incarnation, node in before.members.items() if incarnation not in gone} | new
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         version = max(before.version + 1, state.timestamps.last)  # it grows also where a salvage has lost the roster
@@ -281,7 +281,7 @@ class Authority:
 
     def _enrolled(self, state: ControllerState, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
         if outcome is Outcome.APPLIED:
-            self.on_roster(state.meta.ledger.roster)  # before this process allocates another timestamp
+            self.on_roster(state.meta.machine.ledger.roster)  # before this process allocates another timestamp
         settle(waiter, outcome)
         state.enrolling = False
         self._roster_settled.send()
@@ -289,7 +289,7 @@ class Authority:
     async def renew(self, call: Renew) -> News:
         """Renew a process's lease, unless it is overdue or excluded, and tell it the horizon."""
         state = await self._leased(upkeep=True)
-        members = state.meta.ledger.roster.members
+        members = state.meta.machine.ledger.roster.members
         overdue = state.silences.get(call.incarnation, 0.0) >= DEAD_SECONDS
         if overdue or call.incarnation not in members or members[call.incarnation] in self.excluded:
             return self._news(state, [], call)
@@ -297,8 +297,8 @@ class Authority:
         state.readers[call.incarnation] = call.oldest
         readers = [state.readers.get(incarnation, Timestamp(0)) for incarnation in members]
         try:
-            if state.protected[0] != state.meta.applied:
-                state.protected = state.meta.applied, protected_in(state.meta.engine)
+            if state.protected[0] != state.meta.machine.applied:
+                state.protected = state.meta.machine.applied, protected_in(state.meta.machine.engine)
         except DamageError:  # nothing is removed until the protected timestamps can be read again
             readers = [Timestamp(0)]
         horizon = horizon_of(readers, state.protected[1], lacks_space=self.lacks_space, full=self.full)
@@ -311,7 +311,7 @@ class Authority:
             state = self.state
             if state is None:
                 continue
-            members = state.meta.ledger.roster.members
+            members = state.meta.machine.ledger.roster.members
             state.silences = {
                 incarnation: self._silence(state, incarnation, node) for incarnation, node in members.items()
             }

@@ -115,7 +115,7 @@ class Oracle:
 
     def _learn(self, roster: Roster) -> None:
         state = self._authority.state
-        salvaged = state is not None and state.meta.only_copy and roster is state.meta.ledger.roster
+        salvaged = state is not None and state.meta.group.only_copy and roster is state.meta.machine.ledger.roster
         if roster.version > self.roster.version or (salvaged and roster != self.roster):
             self.roster, self.members = roster, roster.members
             for listener in list(self.listeners):

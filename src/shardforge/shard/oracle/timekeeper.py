@@ -142,7 +142,7 @@ class Timekeeper:
 
     async def _compare(self, state: ControllerState) -> float:
         """Make one round, and return the seconds until the next."""
-        here, members = self._host.node, state.meta.members
+        here, members = self._host.node, state.meta.group.members
         voters = [NodeId(node) for node in members.voters]
         others = sorted({*self._nodes(), *voters} - {here})
         jurors = {here, *voters, *(node for node in others if node in members.learners)}
@@ -221,7 +221,7 @@ class Timekeeper:
         self._hand_overs, self._handed_over_ns = self._hand_overs + 1, now_ns
         log.warning("node %d is to be the controller, because the clock of this node is wrong", heir)
         state.time.usable = False
-        state.meta.hand_over(heir)
+        state.meta.group.hand_over(heir)
         return True
 
 

@@ -72,7 +72,7 @@ class Compactor:
         return self._task is not None and not self._task.done()
 
     @property
-    def settled(self) -> bool:
+    def has_caught_up(self) -> bool:
         """Whether all but a few of the removed keys are compacted."""
         return self._removed < MANY_KEYS and not self.busy
 

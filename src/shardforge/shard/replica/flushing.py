@@ -15,7 +15,6 @@ from shardforge.ids import META_SHARD
 from shardforge.scheduler.waiting import finished
 from shardforge.shard.disk.full_disk import lacks_room
 from shardforge.shard.log.consensus import FIRST
-from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
 from shardforge.storage.damage import DamageError
@@ -37,7 +36,6 @@ class Flusher:
     def __init__(
         self,
         machine: StateMachine,
-        log: ShardLog,
         context: ReplicaContext,
         spare_log: Callable[[], bool],
         cut: Callable[[], None],
@@ -45,7 +43,6 @@ class Flusher:
     ) -> None:
         """`spare_log`: whether some log is kept for others; `cut` is called when `take_cut` has something to say."""
         self._machine = machine
-        self._log = log
         self._options = context.options
         self._blocking = context.blocking
         self._spare_log = spare_log
@@ -102,7 +99,7 @@ class Flusher:
             self.failed(error)
 
     async def _cut_behind(self, flushed: int, *, shrink: bool) -> None:
-        options, log = self._options, self._log
+        options, log = self._options, self._machine.log
         kept = flushed - log.base_index
         long = kept > options.log_entries_max or log.size > LOG_FLUSHES * self._flush_bytes
         cuts = (long or shrink) and kept > 0 and not self._keeps_logs()
@@ -148,8 +145,8 @@ class Flusher:
         cut_to, self._cut_to = self._cut_to, 0
         return cut_to
 
-    async def settled(self) -> None:
-        """Return when nothing of it is under way."""
+    async def wait_until_idle(self) -> None:
+        """Return when no flush is under way."""
         await finished([self._task])
 
     def kill(self) -> None:

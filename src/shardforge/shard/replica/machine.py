@@ -1,8 +1,8 @@
-"""The replicated state machine of one copy of a shard: its engine, and what is remembered of it.
+"""The state machine of a replica: its engine, and what is kept in memory about the engine's contents.
 
-Committed entries are applied in order, each as one engine batch with the applied index in it. Between two entries the
-state can be pinned: for a node that pulls it piece by piece (`snapshot`), or for whoever compares replicas.
-Invariant: entries are applied each once, and nothing but an entry, or a whole snapshot, changes the engine.
+Committed entries are applied in order. Each is written as one batch, together with its index. Between two entries the
+state can be pinned, so that another node can pull it piece by piece (`shard/snapshot/`).
+Invariant: each entry is applied once, and only an entry or a whole snapshot changes the engine.
 """
 
 from __future__ import annotations
@@ -13,85 +13,76 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from shardforge.ids import NodeId, ShardId
-from shardforge.raft.messages import Entry
+from shardforge.raft.messages import Entry, EntryKind
 from shardforge.scheduler.yielding import on_thread, run_preemptible
 from shardforge.shard.disk.files import ShardFiles
 from shardforge.shard.disk.full_disk import Room
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
+from shardforge.shard.replica.proposals import Proposals
 from shardforge.shard.snapshot.transfer import Pins
 from shardforge.shard.state.application import Application, Prepared, nothing_prepared
 from shardforge.shard.state.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.state.description import described, is_sealed
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.ledger import ledger_of
-from shardforge.shard.state.weights import assembles
+from shardforge.shard.state.weights import are_ordinary, assembles
 from shardforge.storage import mvcc
 from shardforge.storage.checks import Check
+from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
 
 STEP_BYTES = 4 << 20
 """This many bytes are written to the engine at once."""
+RUN_BYTES = 32 * 1024
+"""A follower applies small entries together, up to this many bytes."""
 STOPPED_SECONDS = 0.005
-"""How often an engine that takes few writes, or none, is asked again."""
+"""While the engine slows writes down or stops them, it is asked again at this interval."""
 
 _LAST: Final = object()
 
 Opened: TypeAlias = tuple[Engine, ShardLog]
-"""An engine and a log as `ShardFiles.open` gives them, opened by the caller."""
+"""An engine and a log, as `ShardFiles.open` returns them."""
 
 
 class StateMachine:
     """The state of one replica of a shard."""
 
     def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
+        self.id: ShardId = descriptor.id
         self.prepared: Prepared = nothing_prepared
-        """The leader's knowledge of the intents here."""
+        """Returns the values of a transaction's intents if the leader has them in memory, which saves reading them."""
         self.cache = NewestCache(context.cache_memory)
         self.gaps = Gaps()
         self.state = NOTHING_APPLIED
         """The last entry applied."""
         self.cleared = 0
-        """Entries applied that emptied spans."""
+        """The number of applied entries that have emptied spans."""
         self._promised = 0
-        """Bytes of intents' values, which are written once more when they are resolved."""
+        """The size of the intents' values, which are written once more when they are resolved."""
         self.files = files
-        self._with = context
+        self._cache_memory = context.cache_memory
         self._clock = context.clock
         self._blocking = context.blocking
         self._released = False
-        """Whether engine and log are closed. A replica that could not be opened again stays so, and is asked about."""
-        self._installing = False
+        """Whether engine and log are closed. A replica that cannot be opened again is still asked for metrics."""
+        self.installing = False
+        """Whether another node's state is replacing the engine. Nobody may read the engine meanwhile."""
         self._writing_in_steps = False
         self.room = Room(context.clock, context.blocking, context.disk)
-        self._pins = Pins(context.blocking, context.options.piece_bytes)
+        self.pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
-        self.engine, self._log = opened
+        self.engine, self.log = opened
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
-        """Whether nothing changes what it holds, until it is a part of another shard, or is not to be."""
+        """Whether the shard refuses writes, because it is about to be merged into its neighbour."""
         self.gc_threshold = mvcc.gc_threshold(self.engine)
-        """Readers below it may miss what was removed, dropped tables included."""
+        """A reader below this timestamp may miss removed versions, including those of dropped tables."""
         self.ledger = ledger_of(self.engine)
         self.collected: int = self.ledger.collected
-        """The ledger's, where compiled code reaches it quicker."""
-
-    def _read_horizons(self) -> None:
-        """The engine is another one."""
-        self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
-        self.collected = self.ledger.collected
-
-    @property
-    def installing(self) -> bool:
-        """Whether the engine is being replaced by another node's: it is not to be read."""
-        return self._installing
-
-    @property
-    def id(self) -> ShardId:
-        """The shard's id."""
-        return self.descriptor.id
+        """A copy of `ledger.collected`. Each read looks at it, and compiled code reaches this field faster."""
 
     @property
     def applied(self) -> int:
@@ -99,19 +90,14 @@ class StateMachine:
         return self.state.index
 
     @property
-    def index(self) -> int:
-        """The newest entry that is known to be applied."""
-        return self.state.index
-
-    @property
     def size_bytes(self) -> int:
-        """About how much the engine holds; 0 while it is being replaced, or closed."""
-        return 0 if self._installing or self._released else self.engine.approximate_size()
+        """The engine's approximate size, or 0 while the engine is being replaced or is closed."""
+        return 0 if self.installing or self._released else self.engine.approximate_size()
 
     @property
-    def log_bytes(self) -> int:
-        """The size of its log."""
-        return self._log.size
+    def damage(self) -> DamageError | None:
+        """The damage that was found in the replica's files, if any."""
+        return self.engine.damage or self.log.damage or self.files.damage
 
     @property
     def unwritten_bytes(self) -> int:
@@ -119,54 +105,55 @@ class StateMachine:
         return self.statistics().get("memtable_bytes", 0) + self._promised
 
     def statistics(self) -> dict[str, int]:
-        """The engine's metrics; none while it is being replaced, or closed."""
-        return {} if self._installing or self._released else self.engine.statistics()
+        """Return the engine's metrics. There are none while it is being replaced or is closed."""
+        return {} if self.installing or self._released else self.engine.statistics()
 
     def checks(self) -> Iterator[Check]:
-        """Checks that together read all files."""
+        """Yield checks that together read all of the replica's files."""
         yield from self.files.checks()
-        yield from self._log.checks()
-        if not self._installing:
+        yield from self.log.checks()
+        if not self.installing:
             yield from self.engine.checks()
 
     # ---- applying --------------------------------------------------------------------------------
 
-    def _application(self, term: int) -> Application:
+    def application(self, term: int) -> Application:
+        """Begin the batch for an entry of a term."""
         return Application(self.engine, term, self.prepared, self.descriptor, self.state, sealed=self.sealed)
 
-    async def _wait_for_engine(self, size: int) -> None:
-        """Return when the engine takes so many bytes at once: its own waiting would stop the event loop."""
+    async def wait_for_engine(self, size: int) -> None:
+        """Wait until the engine can take `size` bytes at once. Otherwise its write would block the event loop."""
         owed = float(size)
         while (rate := self.engine.write_rate()) != math.inf:
             if rate and rate * STOPPED_SECONDS >= owed:
                 await self._clock.sleep(owed / rate)
                 return
-            await self.room.wait(STOPPED_SECONDS)  # in steps: the engine may soon take more
+            await self.room.wait(STOPPED_SECONDS)  # the wait is short, because the rate may soon rise
             owed -= rate * STOPPED_SECONDS
 
-    async def _link_files(self, term: int, commands: Iterable[Command]) -> None:
-        """Put the files that these commands ingest into the engine: before they are applied, and away from the loop.
+    async def link_files(self, term: int, commands: Iterable[Command]) -> None:
+        """Link the files that these commands ingest into the engine, on a thread, before the commands are applied.
 
-        Invariant: what is linked and not applied yet, as after a crash, is linked again and changes nothing.
+        After a crash between the two steps the files are linked again, which changes nothing.
         """
-        application = self._application(term)
+        application = self.application(term)
         for command in commands:
             application.apply(command)
         for file in application.files:
             keys = [mvcc.put_piece(file.first, number, None)[0] for number in range(file.pieces)]
             await self._blocking.run(partial(self.engine.link, keys))
 
-    def _carry_out(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
-        """Apply the commands of the entry at `index` in one batch; what became of each."""
+    def carry_out(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
+        """Apply the commands of the entry at `index` in one batch, and return their outcomes."""
         outcomes = self._compute(application, index, commands)
         self.engine.write(application.finish(index))
         self._written(application, index)
         return outcomes
 
-    async def _carry_out_in_steps(
+    async def carry_out_in_steps(
         self, application: Application, index: int, commands: Sequence[Command]
     ) -> list[Outcome]:
-        """Carry the commands out, yielding in between. Many megabytes are written on a thread, a step at a time."""
+        """Do what `carry_out` does, but let other tasks run. A large batch is written on a thread, in steps."""
         if assembles(commands) or self.engine.has_large_values:  # a Resolve may read a large intent
             outcomes = await run_preemptible(self._compute, application, index, commands)
         else:
@@ -185,10 +172,33 @@ class StateMachine:
         self._written(application, index)
         return outcomes
 
-    def _try_carry_out(
+    def ordinary_run(self, entries: Sequence[Entry], start: int, proposals: Proposals) -> list[Sequence[Command]]:
+        """Return the commands of the small, ordinary entries from `start` on, which can share one batch.
+
+        An entry that was proposed here has a batch of its own, and one that somebody awaits ends its batch.
+        """
+        run: list[Sequence[Command]] = []
+        if self.engine.has_large_values:  # a Resolve may take long to read its intent
+            return run
+        size = 0
+        for place in range(start, len(entries)):
+            entry = entries[place]
+            size += len(entry.data)
+            own = proposals.at(entry.index) is not None
+            if size > RUN_BYTES or entry.kind is not EntryKind.NORMAL or (own and run):
+                break
+            commands = proposals.commands_of(entry)
+            if not are_ordinary(commands):
+                break
+            run.append(commands)
+            if own or entry.index in self._moments:
+                break
+        return run
+
+    def try_carry_out(
         self, application: Application, entries: Sequence[Entry], run: list[Sequence[Command]]
     ) -> list[Outcome] | None:
-        """Apply entries of ordinary commands in one batch. None: that is too large, and nothing has changed."""
+        """Apply an `ordinary_run` in one batch. If the batch would be too large, change nothing and return None."""
         assert entries[0].index == self.applied + 1, "entries are applied in order, each once"
         outcomes: list[Outcome] = []
         for place, commands in enumerate(run):
@@ -216,7 +226,7 @@ class StateMachine:
         return outcomes
 
     def _written(self, application: Application, index: int) -> None:
-        """The engine has the entry: remember what it has changed."""
+        """Bring the memory up to date with a batch that the engine has just taken."""
         self.state = application.state(index)
         self.sealed = application.sealed
         if application.promised:
@@ -229,9 +239,9 @@ class StateMachine:
         if application.merged:
             assert application.shard is not None, "it grew"
             self.descriptor = application.shard
-            self.cache.clear()  # it may know of keys that were its own once
+            self.cache.clear()  # it may hold outdated rows from a time when the shard had these keys before
             self.gaps.clear()
-        if application.files:  # both may know that there was nothing
+        if application.files:  # cache and gaps may have noted that the files' keys have no rows
             self.cache.clear()
             self.gaps.clear()
         if application.versions:
@@ -246,66 +256,68 @@ class StateMachine:
                 seen()
 
     def when_applied(self, index: int, seen: Callable[[], None]) -> bool:
-        """Call `seen` between entry `index` and the next one. False: it is applied already.
+        """Have `seen` called between entry `index` and the next one. Return False if the entry is applied already.
 
-        Never called when a snapshot skips the entry.
+        If a snapshot skips the entry, `seen` is never called.
         """
         if index <= self.applied:
             return False
         self._moments.setdefault(index, []).append(seen)
         return True
 
-    def is_awaited(self, index: int) -> bool:
-        """Whether somebody is to be called behind an entry."""
-        return index in self._moments
-
     # ---- the state as a whole --------------------------------------------------------------------
 
-    def _now_us(self) -> int:
-        return self._clock.monotonic_ns() // 1000
-
     def pin_state(self) -> bytes:
-        """Keep the present state for another node; its number."""
+        """Keep the present state for another node, and return the number by which that node pulls it."""
         now = self._clock.monotonic_ns() / 1e9
-        return str(self._pins.pin(self.engine, now)).encode()
+        return str(self.pins.pin(self.engine, now)).encode()
 
     def pin_applied_state(self) -> bytes | None:
-        """The same, unless a thread writes an entry: the engine may have it before `applied` says so."""
+        """Pin the state as of `applied`. Return None while a thread writes an entry, as the engine may be ahead."""
         return None if self._writing_in_steps else self.pin_state()
 
     async def snapshot_piece(self, pin: int, after: bytes, node: NodeId) -> tuple[bytes, bool]:
-        """A piece of a pinned state, for the node that pulls it, and whether it is the last."""
-        return await self._pins.piece(pin, after, node, self._clock.monotonic_ns() / 1e9)
+        """Return the next piece of a pinned state for the node that pulls it, and whether it is the last piece."""
+        return await self.pins.piece(pin, after, node, self._clock.monotonic_ns() / 1e9)
 
-    async def _replace(self, staged: Engine, index: int) -> None:
+    def forget_engine(self) -> None:
+        """Drop what was cached of an engine that has been replaced, and read the new engine's horizons."""
+        self.cache.clear()
+        self.gaps.clear()
+        self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
+        self.collected = self.ledger.collected
+
+    async def install(self, staged: Engine, index: int) -> None:
         """Put another node's state, as of entry `index`, in the engine's place."""
-        self._pins.close()
-        old, log = self.engine, self._log
-        self._installing = True
+        self.pins.close()
+        old, log = self.engine, self.log
+        self.installing = True
         self.engine = await self.room.found_for(
             lambda: self._blocking.run(lambda: self.files.install(staged, old, log))
         )
-        self._installing = False
+        self.installing = False
         self.descriptor = described(self.engine, self.descriptor)
         self.sealed = is_sealed(self.engine)
-        self._read_horizons()
-        self.cache.clear()
-        self.gaps.clear()
+        self.forget_engine()
         self.state = applied_of(self.engine)
         self._promised = 0
         assert self.applied == index, "a snapshot's state is as of its entry"
         self._moments = {at: seen for at, seen in self._moments.items() if at > index}
 
-    def _record(self, replicas: Collection[int]) -> None:
-        """Note the members for people. The engine's own note comes first: a start without one trusts the file."""
+    def record(self, replicas: Collection[int]) -> None:
+        """Write the shard's span and members into the file that describes the replica.
+
+        The engine is flushed first, because a start trusts that file if the engine has no description of its own.
+        """
         self.engine.flush()
         self.files.record(self.descriptor, tuple(NodeId(node) for node in sorted(replicas)))
 
-    async def _release(self) -> None:
+    async def release(self) -> None:
+        """Close the log and the engine."""
         self._released = True
-        self._pins.close()
-        self._with.cache_memory.leave(self.cache)
-        self._log.close()
+        self.pins.close()
+        self._cache_memory.leave(self.cache)
+        self.log.close()
         await run_preemptible(on_thread, self.engine.close)  # it may wait for a compaction
 
 

@@ -64,20 +64,21 @@ class ShardReader:
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
-        self.descriptor = replica.descriptor
-        self.engine = replica.engine
-        self.gaps = replica.gaps
+        self.machine = machine = replica.machine
+        self.descriptor = machine.descriptor
+        self.engine = machine.engine
+        self.gaps = machine.gaps
         self.writer_of = partial(_writer_of, self.engine)
         self.pending = Pending(self.writer_of)
         self._outline = Outline(self.engine)
-        self._cache = replica.cache
+        self._cache = machine.cache
 
     def is_current(self) -> bool:
         """Whether the replica was not split, merged, replaced, removed or found damaged since."""
-        replica = self.replica
-        if replica.descriptor is not self.descriptor or replica.engine is not self.engine:
+        machine = self.machine
+        if machine.descriptor is not self.descriptor or machine.engine is not self.engine:
             return False
-        return replica.failure is None and not replica.installing and self.engine.damage is None
+        return self.replica.group.failure is None and not machine.installing and self.engine.damage is None
 
     def newest(self, key: bytes) -> Entry:
         """Timestamp and value of the newest applied version; (0, None) if there is none."""
@@ -155,7 +156,7 @@ class ShardReader:
 
     def newest_in(self, start: bytes, end: bytes) -> list[Pair]:
         """The newest applied rows of a span that has few."""
-        return [(key, value) for key, _, value in mvcc.scan(self.replica.engine, start, end, INFINITY)]
+        return [(key, value) for key, _, value in mvcc.scan(self.machine.engine, start, end, INFINITY)]
 
     def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:
         """The intents of a span in key order, or against it. It yields."""

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
@@ -22,19 +22,16 @@ from shardforge.raft.messages import Entry, EntryKind
 from shardforge.scheduler.waiting import finished, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.disk.full_disk import is_damage
-from shardforge.shard.log.consensus import LogReader, encode_membership, found
-from shardforge.shard.log.log import ShardLog
+from shardforge.shard.log.consensus import encode_membership, found
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
-from shardforge.shard.state.command import Applied, Command, applied_of, decode, is_split, may_ingest
+from shardforge.shard.replica.member import GroupMember
+from shardforge.shard.state.command import Applied, Command, applied_of, decode, may_ingest, split_in
 from shardforge.shard.state.past_outcomes import changes_rows_only
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineError
 from shardforge.storage.files import NoSpaceError
-
-if TYPE_CHECKING:
-    from shardforge.shard.replica.replica import Replica
 
 SECONDS_MAX: Final = 5.0
 """If a repair takes longer, another replica takes this one's place. Readers of damaged data wait for twice as long."""
@@ -54,16 +51,23 @@ class Repair:
 
     def __init__(
         self,
-        replica: Replica,
-        log: ShardLog,
-        reader: LogReader,
+        machine: StateMachine,
+        group: GroupMember,
         context: ReplicaContext,
+        wake: Callable[[], None],
+        skip: Callable[[Sequence[Entry]], None],
         replaced: Callable[[], None],
     ) -> None:
-        """`replaced` is called when another engine, durable as it is, has taken the damaged one's place."""
-        self._replica = replica
-        self._log = log
-        self._reader = reader
+        """The callbacks are the replica's.
+
+        `wake` has the pump call `work`. `skip` gets the entries that a new engine has and the old one lacked.
+        `replaced` is called when another engine, which needs no flush, has taken the damaged one's place.
+        """
+        self._machine = machine
+        self._group = group
+        self._log = machine.log
+        self._wake = wake
+        self._skip = skip
         self._with = context
         self._replaced = replaced
         self._since: float | None = None
@@ -82,21 +86,21 @@ class Repair:
 
     def begin(self) -> bool:
         """Begin to repair what is damaged, or go on; whether that may still succeed before readers have to give up."""
-        replica = self._replica
-        if replica.failure is not None or replica.files.damage is not None or not self._may_fetch():
+        machine = self._machine
+        if self._group.failure is not None or machine.files.damage is not None or not self._may_fetch():
             return False
         now = self._with.clock.monotonic_ns() / 1e9
         if self._since is None:
             self._since = now
-        if self._task is None and not self._leaps and replica.engine.damage is not None:
-            self._task = asyncio.create_task(self._fetch(), name=f"repair-{replica.id}")
-        replica.wake()
+        if self._task is None and not self._leaps and machine.engine.damage is not None:
+            self._task = asyncio.create_task(self._fetch(), name=f"repair-{machine.id}")
+        self._wake()
         return now - self._since < SECONDS_MAX
 
     def _may_fetch(self) -> bool:
         """Whether another node can have the state, and send it in time."""
         size_max = self._with.options.snapshot_rate * SECONDS_MAX / 2
-        return not self._replica.only_copy and self._replica.size_bytes <= size_max
+        return not self._group.only_copy and self._machine.size_bytes <= size_max
 
     @property
     def due(self) -> bool:
@@ -114,7 +118,7 @@ class Repair:
             await self._take_engine(self._staged)
         if self._log.damage is not None:
             await self._renew_log(self._log.damage)
-        if self._replica.damage is None:
+        if self._machine.damage is None:
             self._since = None
 
     # ---- data ------------------------------------------------------------------------------------
@@ -132,7 +136,7 @@ class Repair:
     async def write_again(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
         """Begin failed work again when there is room, or with an engine that is whole."""
         if not damaged:
-            await self._replica.room.found_for(partial(self.resume, work))
+            await self._machine.room.found_for(partial(self.resume, work))
             return
         with suppress(DamageError):
             await self.renew_engine()
@@ -143,29 +147,29 @@ class Repair:
 
     async def _fetch(self) -> None:
         """Fetch a state until one has taken the damaged engine's place."""
-        replica, blocking = self._replica, self._with.blocking
-        while replica.engine.damage is not None:
+        machine, blocking = self._machine, self._with.blocking
+        while machine.engine.damage is not None:
             try:
                 async with asyncio.timeout(FETCH_SECONDS_MAX):
                     staged = await self._fetched()
                 self._taken = asyncio.get_running_loop().create_future()
                 self._staged = staged
-                replica.wake()
+                self._wake()
                 damaged = await self._taken
             except (DatabaseError, OSError) as error:  # a timeout is one
-                _log.info("shard %d: its data are still damaged: %s", replica.id, error)
+                _log.info("shard %d: its data are still damaged: %s", machine.id, error)
                 await self._with.clock.sleep(AGAIN_SECONDS)
             else:
                 await blocking.run(damaged.close)  # readers go on with the files that they have open, or ask again
         self._task = None
-        replica.wake()  # the log may be cut again
+        self._wake()  # the log may be cut again
 
     async def _fetched(self) -> Engine:
         """Rebuild this replica's engine from another member's state. Raises DatabaseError."""
-        replica, files, blocking = self._replica, self._replica.files, self._with.blocking
+        machine, files, blocking = self._machine, self._machine.files, self._with.blocking
         staged = await blocking.run(files.stage)
         try:
-            await self._with.fetch.present(self._others(), replica.id, staged)
+            await self._with.fetch.present(self._others(), machine.id, staged)
             state = applied_of(staged)
             await self._applied(state.index)
             if self._log.term(state.index) != state.term:
@@ -178,40 +182,40 @@ class Repair:
 
     def _others(self) -> Sequence[NodeId]:
         """The nodes that may have the same data, the leader last: it has enough to do."""
-        replica = self._replica
-        members = {NodeId(node) for node in (*replica.members.voters, *replica.members.learners)}
-        return sorted(members - {self._with.node}, key=lambda node: (node == replica.lead, node))
+        group = self._group
+        members = {NodeId(node) for node in (*group.members.voters, *group.members.learners)}
+        return sorted(members - {self._with.node}, key=lambda node: (node == group.lead, node))
 
     async def _applied(self, index: int) -> None:
         """Return when an entry is applied here."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if self._replica.when_applied(index, partial(settle, waiter, None)):
+        if self._machine.when_applied(index, partial(settle, waiter, None)):
             await waiter
 
     async def _take_engine(self, staged: Engine) -> None:
         """Go on with a fetched state. The pump calls it: nothing is applied meanwhile."""
-        replica, taken = self._replica, self._taken
+        machine, taken = self._machine, self._taken
         assert taken is not None, "somebody has fetched it"
         self._staged = None
-        damage = replica.engine.damage or DamageError("data are damaged")
+        damage = machine.engine.damage or DamageError("data are damaged")
         try:
             await self._replay(staged)
-            await replica.room.found_for(
-                lambda: self._with.blocking.run(partial(replica.files.replace, staged, replica.engine))
+            await machine.room.found_for(
+                lambda: self._with.blocking.run(partial(machine.files.replace, staged, machine.engine))
             )
         except DamageError as error:
-            await self._with.blocking.run(partial(replica.files.drop, staged))
+            await self._with.blocking.run(partial(machine.files.drop, staged))
             if not taken.done():
                 taken.set_exception(error)
             return
-        replica.engine.exchange(staged)
+        machine.engine.exchange(staged)
         self._finish(damage)
         settle(taken, staged)
 
     def _finish(self, damage: DamageError) -> None:
         self._since = None
         self._replaced()
-        self._replica.files.tell(f"{damage.message}. All data of the shard were copied from another node")
+        self._machine.files.tell(f"{damage.message}. All data of the shard were copied from another node")
 
     async def leap(self) -> None:
         """Go on with another member's state, though it has entries that are still to be applied here.
@@ -219,34 +223,34 @@ class Repair:
         The pump calls it when what it has to apply rests on damaged data: it cannot wait for `_fetch`.
         Raises: DamageError when there is no such state, or when nobody can tell what became of those entries.
         """
-        replica, blocking, damage = self._replica, self._with.blocking, self._replica.engine.damage
+        machine, blocking, damage = self._machine, self._with.blocking, self._machine.engine.damage
         await self.close()
         if damage is None or not self._may_fetch():
             raise damage or DamageError("data is damaged")
         self._leaps = True
-        staged = await blocking.run(replica.files.stage)
+        staged = await blocking.run(machine.files.stage)
         try:
             async with asyncio.timeout(SECONDS_MAX):
-                await self._with.fetch.present(self._others(), replica.id, staged)
+                await self._with.fetch.present(self._others(), machine.id, staged)
             reached = applied_of(staged)
-            if reached.index <= replica.applied:
+            if reached.index <= machine.applied:
                 await self._replay(staged)
             entries = self._ahead(reached)
-            await blocking.run(partial(replica.files.replace, staged, replica.engine))
+            await blocking.run(partial(machine.files.replace, staged, machine.engine))
         except (DatabaseError, OSError) as error:
-            await blocking.run(partial(replica.files.drop, staged))
-            _log.info("shard %d: no other node has its data: %s", replica.id, error)
+            await blocking.run(partial(machine.files.drop, staged))
+            _log.info("shard %d: no other node has its data: %s", machine.id, error)
             raise damage from None
         finally:
             self._leaps = False
-        replica.engine.exchange(staged)
-        replica.skip(entries)
+        machine.engine.exchange(staged)
+        self._skip(entries)
         self._finish(damage)
         await blocking.run(staged.close)
 
     async def give_way(self, install: Callable[[], Awaitable[None]]) -> None:
         """Let the pump install a snapshot. That repairs damaged data, and skips the entries that `_fetch` waits for."""
-        damage, self._leaps = self._replica.engine.damage, True
+        damage, self._leaps = self._machine.engine.damage, True
         try:
             await self.close()
             await install()
@@ -257,20 +261,20 @@ class Repair:
 
     def _ahead(self, reached: Applied) -> Sequence[Entry]:
         """The entries that a state has and this replica has not applied. Raises DamageError."""
-        replica = self._replica
-        if reached.index <= replica.applied:
+        machine = self._machine
+        if reached.index <= machine.applied:
             return ()
         if self._log.term(reached.index) != reached.term:
             raise DamageError("the log does not go on from what another node has")
-        entries = self._reader.entries(replica.applied + 1, reached.index + 1, 1 << 62)
-        if replica.sealed or not changes_rows_only(entries):
+        entries = self._group.reader.entries(machine.applied + 1, reached.index + 1, 1 << 62)
+        if machine.sealed or not changes_rows_only(entries):
             raise DamageError("what another node has was changed in more than rows")
         return entries
 
     async def resume(self, work: Callable[[], Awaitable[None]]) -> None:
         """Do work again that found the disk full, with another engine if a flush without room has stopped this one."""
         try:
-            self._replica.engine.write_rate()
+            self._machine.engine.write_rate()
         except NoSpaceError:
             await self._renew_after_full_disk()
         await work()
@@ -288,33 +292,33 @@ class Repair:
         Readers notice nothing.
         Raises: DamageError when the log is damaged too, or what is missing includes a split.
         """
-        replica, blocking = self._replica, self._with.blocking
-        fresh = await blocking.run(partial(replica.files.renew, replica.engine))
+        machine, blocking = self._machine, self._with.blocking
+        fresh = await blocking.run(partial(machine.files.renew, machine.engine))
         try:
-            found(fresh, self._log, replica.descriptor.voters)  # it has nothing before its first flush
+            found(fresh, self._log, machine.descriptor.voters)  # it has nothing before its first flush
             await self._replay(fresh)
         except BaseException:
             await blocking.run(fresh.close)
             raise
-        replica.engine.exchange(fresh)
+        machine.engine.exchange(fresh)
         await blocking.run(fresh.close)
-        why = "a flush found no room" if replica.engine.damage is None else "a compaction met damage"
-        _log.info("shard %d: %s; its engine was opened again", replica.id, why)
+        why = "a flush found no room" if machine.engine.damage is None else "a compaction met damage"
+        _log.info("shard %d: %s; its engine was opened again", machine.id, why)
 
     async def _replay(self, engine: Engine) -> None:
         """Apply to an older state of this replica everything that it has applied since."""
-        replica = self._replica
-        replay = StateMachine(replica.descriptor, replica.files, self._with, (engine, self._log))
+        machine = self._machine
+        replay = StateMachine(machine.descriptor, machine.files, self._with, (engine, self._log))
         replay.state = applied_of(engine)
         try:
             if replay.applied < self._log.base_index:
                 raise DamageError("the log does not go back to what another node has")
-            if replica.descriptor.absorbed and mvcc.description(engine) is None:
+            if machine.descriptor.absorbed and mvcc.description(engine) is None:
                 raise DamageError("the shard has grown since")  # the older state does not tell the span that it had
-            while replay.applied < replica.applied:
-                entries = self._reader.entries(replay.applied + 1, replica.applied + 1, REPLAYED_BYTES)
-                if not entries or any(is_split(entry.data) for entry in entries):
-                    raise replica.engine.damage or DamageError("data is damaged")
+            while replay.applied < machine.applied:
+                entries = self._group.reader.entries(replay.applied + 1, machine.applied + 1, REPLAYED_BYTES)
+                if not entries:
+                    raise machine.engine.damage or DamageError("data is damaged")
                 for entry in entries:
                     await self._apply_again(replay, entry)
                 await yield_now()
@@ -323,36 +327,38 @@ class Repair:
 
     async def _apply_again(self, replay: StateMachine, entry: Entry) -> None:
         """Apply an entry that was applied here before. A change of members was followed by no other one since."""
-        application = replay._application(entry.term)
+        application = replay.application(entry.term)
         commands: Sequence[Command] = ()
         if entry.kind is EntryKind.CONF_CHANGE:
-            application.batch.append(mvcc.put_membership(encode_membership(self._replica.members)))
+            application.batch.append(mvcc.put_membership(encode_membership(self._group.members)))
         elif entry.data:
             commands = decode(entry.data)
+        if split_in(commands) is not None:  # only the pump can make the child's files
+            raise self._machine.engine.damage or DamageError("data is damaged")
         if may_ingest(entry.data):
-            await replay._link_files(entry.term, commands)
-        replay._carry_out(application, entry.index, commands)
+            await replay.link_files(entry.term, commands)
+        replay.carry_out(application, entry.index, commands)
 
     # ---- log -------------------------------------------------------------------------------------
 
     async def _renew_log(self, why: DamageError) -> None:
         """Write to another segment, and remove the older ones as soon as nobody needs them. The pump calls it."""
-        replica, log, blocking = self._replica, self._log, self._with.blocking
+        machine, log, blocking = self._machine, self._log, self._with.blocking
         if not self._older:
-            await replica.room.found_for(lambda: blocking.run(log.begin_segment))
+            await machine.room.found_for(lambda: blocking.run(log.begin_segment))
             self._older = log.last_index
         older, now = self._older, self._with.clock.monotonic_ns() / 1e9
-        lag = replica.is_leader and min(replica.followers().values(), default=older) < older
+        lag = self._group.is_leader and min(self._group.followers().values(), default=older) < older
         lag = lag and now - (self._since or now) < LAG_SECONDS_MAX
-        if replica.applied < older or lag or replica.engine.damage is not None or self._with.keeps_logs():
+        if machine.applied < older or lag or machine.engine.damage is not None or self._with.keeps_logs():
             return  # the host asks again
         try:
-            await replica.room.found_for(lambda: blocking.run(replica.engine.flush))
+            await machine.room.found_for(lambda: blocking.run(machine.engine.flush))
         except DamageError:
             return  # the data are to be repaired first
-        await replica.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, older)))
+        await machine.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, older)))
         log.damage, self._older = None, 0
-        replica.files.tell(f"{why.message}. The data have what was in it, so it was removed")
+        machine.files.tell(f"{why.message}. The data have what was in it, so it was removed")
 
     # ---- its end ---------------------------------------------------------------------------------
 
@@ -368,4 +374,4 @@ class Repair:
         self._task = None
         if self._staged is not None:
             staged, self._staged = self._staged, None
-            await self._with.blocking.run(partial(self._replica.files.drop, staged))
+            await self._with.blocking.run(partial(self._machine.files.drop, staged))

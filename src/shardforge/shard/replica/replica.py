@@ -1,19 +1,17 @@
-"""One copy of a shard on this node: its pump, and what it does as the leader.
+"""A replica is one node's copy of a shard. It takes proposals, and drives its state machine and its Raft group.
 
-Beneath it are its place in the group (`member`) and what it holds (`machine`). Proposals queue up while the log's
-fdatasync is under way and until the node's next turn (`turns`); then everything queued becomes one entry, one append,
-one fdatasync (group commit), which the followers' run beside. Committed entries are applied in order, each as one
-engine batch with the applied index in it; only then is a proposer told.
+Proposals are queued until the node's next turn (`turns`), and until the log's last sync has ended. Everything queued
+then becomes one entry with one fdatasync, which runs beside those of the followers. This is group commit. Committed
+entries are applied in order, and only then are their proposers told.
 
     propose -> [queue] -> entry -> log append + send -> fdatasync -> quorum -> apply -> done(outcome)
 
-The pump takes the steps of an ordinary entry in the node's passes (`passes`). A step that waits for a thread, for room
-or for a repair gets a task, and the pump stands still until that has ended.
+The *pump* takes these steps, one at a time. For an ordinary entry it runs in the node's passes (`passes`), without a
+task. A step that waits for a thread, for room or for a repair gets a task, and the pump stands still meanwhile.
 
-Invariants: `done` of a proposal is called exactly once, with APPLIED never before a quorum has it durable in its logs
-(`stored` says only that this leader has); nothing is served before an entry of the leader's own term is applied (rule
-R6). After a failed write nothing is retried: the replica stops, and what was under way has an unknown outcome, as it
-has when leadership is lost.
+Invariants: a proposal's `done` is called exactly once, and with APPLIED only after a quorum has the entry on disk.
+A leader serves only after an entry of its own term is applied (rule R6). A failed write stops the replica. The
+proposals under way then have an unknown outcome, as they have when leadership is lost.
 """
 
 from __future__ import annotations
@@ -38,27 +36,24 @@ from shardforge.shard.replica.compaction import Compactor
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.flushing import Flusher
 from shardforge.shard.replica.log_writer import LogWriter
-from shardforge.shard.replica.machine import STEP_BYTES, Opened
+from shardforge.shard.replica.machine import STEP_BYTES, Opened, StateMachine
 from shardforge.shard.replica.member import GroupMember
 from shardforge.shard.replica.proposals import Done, Proposal, Proposals, Proposed
 from shardforge.shard.replica.repair import Repair
 from shardforge.shard.state.application import Application
-from shardforge.shard.state.command import Collect, Command, Outcome, applied_of, encode, is_split, may_ingest
+from shardforge.shard.state.command import Collect, Command, Outcome, Split, applied_of, encode, may_ingest, split_in
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.past_outcomes import outcomes_of
-from shardforge.shard.state.weights import are_ordinary, piece_bytes
+from shardforge.shard.state.weights import piece_bytes
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import NoSpaceError
 
 _log = logging.getLogger("shardforge.shard")
 
 DEFER_SECONDS = 0.05
-"""How long background commands wait for company."""
-RUN_BYTES = 32 * 1024
-"""A follower applies small entries of so many bytes in all at once."""
+"""A deferred command waits this long for another one, with which it can share an entry."""
 TURN_BYTES = 4 * 1024
-"""The pump yields after an entry of this many bytes. It may name 250 intents, each of which is read and written."""
-FOREVER_US = 1 << 62
+"""The pump lets others run after a larger entry. Such an entry may name 250 intents, which are read and written."""
 
 
 class _Pump(enum.Enum):
@@ -67,13 +62,20 @@ class _Pump(enum.Enum):
     WAITING = "a sync or a task is under way"
 
 
-class Replica(GroupMember):
-    """One voter, or learner, of a shard's group. It works from `start` on."""
+class Replica:
+    """One copy of a shard. It works from `start` on."""
 
     def __init__(self, descriptor: ShardDescriptor, files: ShardFiles, context: ReplicaContext, opened: Opened) -> None:
-        super().__init__(descriptor, files, context, opened)
+        self.id = descriptor.id
+        self.files = files
+        self.machine = machine = StateMachine(descriptor, files, context, opened)
+        """What the replica holds."""
+        self.group = group = GroupMember(machine, descriptor.voters, context, self._wake_pump, self._changed)
+        """The replica's part in its Raft group."""
         self.led_term = 0
-        """The Raft term in which this replica serves as leader; 0 while it must not."""
+        """The Raft term in which this replica serves as leader, or 0 while it must not serve."""
+        self._with = context
+        self._node = group.core
         self._proposals = Proposals()
         self._defer_timer: asyncio.TimerHandle | None = None
         self._pump = _Pump.OFF
@@ -81,19 +83,32 @@ class Replica(GroupMember):
         self._task: asyncio.Task[None] | None = None
         self._storing: Message | None = None
         self._applying: Message | None = None
-        """The two halves of Raft's last ready, until each is reported as done."""
-        self._writer = LogWriter(self._log, self._reader, self.room, context)
-        self._has_turn = self._closing = self._check_due = self._chores_due = False
+        """What the core's last `Ready` wants stored, and applied. Each stays until the core is told that it is done."""
+        self._writer = LogWriter(machine.log, group.reader, machine.room, context)
+        self._has_turn = self._closing = self._check_due = self._chores_due = self._record_due = False
         self._end: asyncio.Task[None] | None = None
-        self._flushing = Flusher(self, self._log, context, lambda: not self.alone, self.wake, self.fail)
-        self.compactions = Compactor(self, context, self._flushing.failed, self._check_engine_soon)
-        self.repair = Repair(self, self._log, self._reader, context, self._repaired)
+        self.flusher = Flusher(machine, context, lambda: not group.alone, self.wake, self.fail)
+        self.compactions = Compactor(machine, context, self.flusher.failed, self._check_engine_soon)
+        self.repair = Repair(machine, group, context, self.wake, self._skip, self._repaired)
+
+    @property
+    def descriptor(self) -> ShardDescriptor:
+        """The shard's span and epoch, as of the last applied entry."""
+        return self.machine.descriptor
+
+    @property
+    def failure(self) -> Exception | None:
+        """The error that has stopped the replica, if any."""
+        return self.group.failure
 
     # ---- proposing -------------------------------------------------------------------------------
 
     def propose(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
-        """Order `command` in the log; `done` is called when it is applied, refused or lost; see `Proposal`."""
-        if self.failure is not None:
+        """Queue a command for the log. `done` is called when the command is applied, refused or lost.
+
+        `stored` may be called before, when this leader has the entry on disk and a majority does not have it yet.
+        """
+        if self.group.failure is not None:
             done(Outcome.UNKNOWN)
             return
         self._proposals.add(Proposal(command, done, stored))
@@ -101,14 +116,14 @@ class Replica(GroupMember):
             self._with.turns.join(self)
 
     def ordered(self, command: Command) -> asyncio.Future[Outcome]:
-        """Propose a command, for somebody who awaits its outcome."""
+        """Propose a command, and return a future for its outcome."""
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self.propose(command, partial(settle, outcome))
         return outcome
 
     def defer(self, command: Command, done: Done) -> None:
-        """Propose before whatever is proposed next, or in a moment: work that nobody waits for."""
-        if self.failure is not None:
+        """Propose a command that nobody waits for. It goes in front of the next proposal, or alone in a moment."""
+        if self.group.failure is not None:
             done(Outcome.UNKNOWN)
             return
         self._proposals.defer(Proposal(command, done))
@@ -121,12 +136,12 @@ class Replica(GroupMember):
         self.hurry()
 
     def hurry(self) -> None:
-        """Propose what is deferred, without waiting for company any longer."""
+        """Propose the deferred commands now."""
         if self._proposals.undefer():
             self._with.turns.join(self)
 
     def queued_bytes(self) -> int:
-        """The size of its next entry."""
+        """Return the size of the replica's next entry."""
         return self._proposals.next()[1]
 
     def take_turn(self) -> None:
@@ -138,15 +153,25 @@ class Replica(GroupMember):
         if self._pump is _Pump.FREE:
             self._with.passes.wake(self)
 
+    def tick(self) -> None:
+        """Take a tick of the node's clockwork."""
+        if self.group.tick():
+            self._follow_core()
+
+    def step(self, message: Message) -> None:
+        """Take a message from another member of the group."""
+        if self.group.step(message):
+            self._follow_core()
+
     def _follow_core(self) -> None:
-        # The pump may wait for a disk that hangs, and the clients of a former leader must not wait with it.
+        # A former leader stops serving at once. Its pump may wait for a disk that hangs, and its clients must not.
         if self.led_term and not (self._node.is_leader and self._node.term == self.led_term):
             self._end_serving()
             self._changed()
         self._wake_pump()
 
     def wake(self) -> None:
-        """Wake the pump, which has something to do between two entries."""
+        """Have the pump do its chores between two entries."""
         self._chores_due = True
         self._wake_pump()
 
@@ -160,16 +185,17 @@ class Replica(GroupMember):
     # ---- life ------------------------------------------------------------------------------------
 
     def start(self, inherits_us: int | None = None) -> None:
-        """Begin to work: replay, and lead at once where nobody else can.
+        """Begin to replay the log. The only voter of a group stands for election at once.
 
-        `inherits_us`: it leads its first term, of a shard that came out of a split committed no sooner than then.
+        With `inherits_us`, the replica is a split's child and leads without an election. The split was committed at
+        that time or later.
         """
         assert self._pump is _Pump.OFF, "two pumps would apply entries side by side"
-        self._node.at(self._now_us())
+        self._node.at(self.group.now_us())
         if inherits_us is not None:
             self._node.inherit(inherits_us)
-            self.led_term = self.term  # what it has is all that there is (rule R6)
-        elif self.alone:
+            self.led_term = self.group.term  # no earlier leader can have left entries (rule R6)
+        elif self.group.alone:
             self._node.campaign()
         self._pump = _Pump.FREE
         self._wake_pump()
@@ -179,33 +205,33 @@ class Replica(GroupMember):
         await self.ordered(Collect(()))
 
     async def close(self) -> None:
-        """Finish what is under way here, and release log and engine: once, whoever asks and whoever is cancelled."""
+        """Finish the work under way, and close log and engine. All callers share one task, which none can cancel."""
         if self._end is None:
             self._end = asyncio.create_task(self._close(), name=f"end of shard-{self.id}")
         await asyncio.shield(self._end)
 
     async def _close(self) -> None:
         self._closing = True
-        self.room.close()
+        self.machine.room.close()
         self._wake_pump()
-        await self._staging.close()
+        await self.group.staging.close()
         await self.repair.close()
         if self._pump is not _Pump.OFF:
             await self._halted.wait()
         await self.compactions.stop()
-        await self._flushing.settled()
+        await self.flusher.wait_until_idle()
         self._stop(ConsensusError(f"shard {self.id} is closed"))
-        await self._release()
+        await self.machine.release()
 
     def kill(self) -> None:
-        """Stop at once, as a crash would; nothing is closed. For tests and simulation."""
-        self._staging.kill()
+        """Stop at once and close nothing, as a crash would. Tests and the simulator use this."""
+        self.group.staging.kill()
         self.repair.kill()
         self._halt()
         for task in (self._task, self._end):
             if task is not None:
                 task.cancel()
-        self._flushing.kill()
+        self.flusher.kill()
         self.compactions.kill()
         self._stop(ConsensusError(f"shard {self.id} was killed"))
 
@@ -220,8 +246,8 @@ class Replica(GroupMember):
             self.fail(error)
 
     def _step(self) -> bool:
-        """Take the most urgent step; whether another may follow in this pass."""
-        if self.failure is not None:
+        """Take the most urgent step. Return whether another one may follow in this pass."""
+        if self.group.failure is not None:
             self._halt()
         elif self._storing is not None:
             self._stored(self._storing)
@@ -267,44 +293,49 @@ class Replica(GroupMember):
             await self.repair.work()
         if self._check_due:
             self._check_due = False
-            await self.repair.write(partial(self._wait_for_engine, 0))
-        if not self.repair.needs_log and (cut_to := self._flushing.take_cut()):
+            await self.repair.write(partial(self.machine.wait_for_engine, 0))
+        if not self.repair.needs_log and (cut_to := self.flusher.take_cut()):
             await self._writer.cut(cut_to)
         if self._record_due:
-            await self.repair.write(lambda: self._blocking.run(self._record_members))
+            await self.repair.write(lambda: self._with.blocking.run(lambda: self.machine.record(self.group.nodes)))
             self._record_due = False
+
+    @property
+    def recorded(self) -> bool:
+        """Whether the present span and members are on disk, both in the replica's description and in its engine."""
+        return not self._record_due
 
     # ---- making entries durable ------------------------------------------------------------------
 
     def _make_entry(self) -> None:
-        """The turn lasts until nothing is queued, so what does not fit into this entry follows it at once."""
+        """Make an entry of the queued proposals. Those that do not fit follow at once, in the same turn."""
         proposals, size = self._proposals.next()
-        if size > STEP_BYTES or not self.room.is_ample(self._log, size):
+        if size > STEP_BYTES or not self.machine.room.is_ample(self.machine.log, size):
             self._wait_for(partial(self._make_entry_in_steps, proposals, size))
         else:
             self._propose(proposals, encode([proposal.command for proposal in proposals]))
 
     async def _make_entry_in_steps(self, proposals: list[Proposal], size: int) -> None:
-        """Take room for the entry, and refuse what finds none."""
+        """Reserve room on the disk for the entry, and refuse the commands for which there is none."""
         grows = any(stores_values(proposal.command) for proposal in proposals)
-        refuses = await self.room.admit(self._log, size, alone=self.alone, grows=grows)
+        refuses = await self.machine.room.admit(self.machine.log, size, alone=self.group.alone, grows=grows)
         if refuses is None or not self._proposals.refuse(refuses):
             data = encode([proposal.command for proposal in proposals])
             await asyncio.sleep(0)
             self._propose(proposals, data)
 
     def _propose(self, proposals: list[Proposal], data: bytes) -> None:
-        """Let proposals be an entry."""
+        """Give the encoded proposals to the core as one entry."""
         if not self._proposals.take(proposals):
-            return  # lost, meanwhile
+            return  # leadership was lost meanwhile, and they have their outcome
         self._has_turn = bool(self._proposals.queued)
-        self.rouse()
-        node = self._node.at(self._now_us())
+        self.group.rouse()
+        node = self._node.at(self.group.now_us())
         index = node.propose(data)
         if index:
             self._proposals.logged(index, Proposed(node.term, proposals))
             return
-        # It does not lead, or hands over. Later commands may rest on these, so they are refused too.
+        # The replica does not lead, or is handing over. Later commands may rest on these, so they are refused too.
         self._refuse(proposals)
 
     def _refuse(self, proposals: Sequence[Proposal] = ()) -> None:
@@ -313,22 +344,22 @@ class Replica(GroupMember):
             proposal.done(Outcome.REFUSED)
 
     def _take_ready(self) -> None:
-        """Send, and begin to store. A commit index alone need not be written at all.
+        """Send the messages of the core's next `Ready`, and begin to store its entries.
 
-        Where nothing is written, what the answers rest on is durable already: the last ready is done.
+        A new commit index alone is not written. The answers then rest only on the last `Ready`, which is durable.
         """
         ready = self._node.ready()
         self._storing, self._applying = ready.storage_append, ready.storage_apply
         if ready.messages:
-            self._send(ready.messages)
+            self.group.send(ready.messages)
         if ready.soft_state is not None:
             self._role_changed()
-        if self._log.damage is not None:
+        if self.machine.log.damage is not None:
             self._chores_due = True  # its repair waits until entries are applied and acknowledged
         if ready.snapshot is not None:
             self._wait_for(partial(self._store_snapshot, ready, ready.snapshot))
         elif ready.must_sync:
-            self._flushing.logged(self._writer.append(ready))
+            self.flusher.logged(self._writer.append(ready))
             descriptor = self._writer.try_write()
             if descriptor is None:
                 self._wait_for(self._writer.sync)
@@ -338,19 +369,20 @@ class Replica(GroupMember):
 
     async def _store_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
         await self.compactions.stop()
-        await self._flushing.settled()
-        await self.repair.give_way(partial(self._install, snapshot))
-        self._flushing.installed()
-        self._flushing.logged(self._writer.append(ready))
+        await self.flusher.wait_until_idle()
+        await self.repair.give_way(partial(self.group.install, snapshot))
+        self._record_due = True
+        self.flusher.installed()
+        self.flusher.logged(self._writer.append(ready))
         await self._writer.sync()
 
     def synced(self, error: OSError | None) -> None:
-        """The sync that a pass has handed over has ended."""
-        if self._pump is _Pump.WAITING:  # else it was killed, and its files may be another's
+        """Take the result of the sync that a pass has run for this replica."""
+        if self._pump is _Pump.WAITING:  # otherwise it was killed, and another replica may have its files
             self._pump, self._writer.error = _Pump.FREE, error
 
     def sync_overdue_ns(self, now_ns: int) -> int:
-        """For how long the sync of its log has been overdue."""
+        """Return for how long the running sync of the log has been overdue."""
         return self._writer.overdue_ns(now_ns) if self.failure is None else 0
 
     def _stored(self, append: Message) -> None:
@@ -359,24 +391,24 @@ class Replica(GroupMember):
         if node.is_leader:
             for entry in append.entries:
                 self._proposals.stored(entry.index, node.term)
-        responses = node.at(self._now_us()).stored(append)
+        responses = node.at(self.group.now_us()).stored(append)
         if responses:
-            self._send(responses)
+            self.group.send(responses)
 
     # ---- applying --------------------------------------------------------------------------------
 
     def _apply_next(self, apply: Message) -> bool:
-        """Apply the next committed entries, or report that all are applied; whether the pass may go on."""
-        if self.state.term != self.led_term and self._node.is_leader:
+        """Apply the next committed entries, or tell the core that all are applied. Return whether to go on at once."""
+        if self.machine.state.term != self.led_term and self._node.is_leader:
             self._begin_serving()
-        start = self.applied + 1 - apply.entries[0].index
+        start = self.machine.applied + 1 - apply.entries[0].index
         if start >= len(apply.entries):
             self._applying = None
             self._node.applied(apply)
-            self._tell_soon()
-            self._flushing.begin_if_due()
+            self.group.tell_soon()
+            self.flusher.begin_if_due()
             return True
-        run = self._ordinary_entries(apply.entries, start)
+        run = self.machine.ordinary_run(apply.entries, start, self._proposals)
         end = start + (len(run) or 1)
         entries = apply.entries[start:end]
         try:
@@ -389,32 +421,12 @@ class Replica(GroupMember):
         self._wake_pump()
         return False
 
-    def _ordinary_entries(self, entries: Sequence[Entry], start: int) -> list[Sequence[Command]]:
-        """The commands of the small, ordinary entries from `start` on. An entry that was proposed here stands alone."""
-        run: list[Sequence[Command]] = []
-        if self.engine.has_large_values:  # a Resolve may take long to read its intent
-            return run
-        size = 0
-        for place in range(start, len(entries)):
-            entry = entries[place]
-            size += len(entry.data)
-            own = self._proposals.at(entry.index) is not None
-            if size > RUN_BYTES or entry.kind is not EntryKind.NORMAL or (own and run):
-                break
-            commands = self._proposals.commands_of(entry)
-            if not are_ordinary(commands):
-                break
-            run.append(commands)
-            if own or self.is_awaited(entry.index):
-                break
-        return run
-
     def _try_apply(self, entries: Sequence[Entry], run: list[Sequence[Command]]) -> bool:
-        """Apply such entries in one batch, unless that would keep the event loop."""
-        if self.engine.write_rate() != math.inf:
+        """Apply ordinary entries in one batch. Return False if that would block the event loop."""
+        if self.machine.engine.write_rate() != math.inf:
             return False
-        application = self._application(entries[0].term)
-        outcomes = self._try_carry_out(application, entries, run)
+        application = self.machine.application(entries[0].term)
+        outcomes = self.machine.try_carry_out(application, entries, run)
         if outcomes is not None:
             self._applied(application, outcomes, first=entries[0].index)
         return outcomes is not None
@@ -422,86 +434,79 @@ class Replica(GroupMember):
     async def _take(self, entries: Sequence[Entry]) -> None:
         """Apply committed entries one by one, when the engine takes them."""
         for entry in entries:
-            if entry.index <= self.applied:
+            if entry.index <= self.machine.applied:
                 continue  # the engine was replaced by one that has it
             commands = self._proposals.commands_of(entry)
             # A load is slowed down where it is sent.
-            await self._wait_for_engine(max(0, len(entry.data) - piece_bytes(commands)))
+            await self.machine.wait_for_engine(max(0, len(entry.data) - piece_bytes(commands)))
             if may_ingest(entry.data):
-                await self._link_files(entry.term, commands)
-            if is_split(entry.data):
-                await self._divide(entry)
+                await self.machine.link_files(entry.term, commands)
+            if (split := split_in(commands)) is not None:
+                await self._divide(entry, split)
                 continue
-            application = self._application(entry.term)
+            application = self.machine.application(entry.term)
             if entry.kind is EntryKind.CONF_CHANGE:
-                self._apply_members(application, entry)
-            self._applied(application, await self._carry_out_in_steps(application, entry.index, commands))
+                self._record_due = True
+                self.group.apply_members(application, entry)
+            self._applied(application, await self.machine.carry_out_in_steps(application, entry.index, commands))
 
-    async def _divide(self, entry: Entry) -> None:
-        """Apply a Split: the child's files are whole before the parent lets go of anything."""
-        found = division(self.descriptor, self.members, entry.data, entry.term, self.state.merge_attempt)
-        if found is None or self.sealed:
+    async def _divide(self, entry: Entry, split: Split) -> None:
+        """Apply a split. The child's files are complete before the parent drops anything."""
+        found = division(self.descriptor, self.group.members, split, entry.term, self.machine.state.merge_attempt)
+        if found is None or self.machine.sealed:
             self._apply(entry)
             return
-        since_us = self._now_us()
-        opened = await self._blocking.run(lambda: fork(self.files, found, self.engine))
+        since_us = self.group.now_us()
+        opened = await self._with.blocking.run(lambda: fork(self.files, found, self.machine.engine))
         leads = found.leader == self._with.node and self.led_term == entry.term
         self._apply(entry, found)
-        self.descriptor = found.parent
+        self.machine.descriptor = found.parent
         self._record_due = True
         self._with.on_split(self, found.child, opened, since_us if leads else None)
-        self._tell_soon()
-        self.tell_commits()  # the child has no majority before others have it
+        self.group.tell_soon()
+        self.group.tell_commits()  # the child has no majority until the others have applied the split
 
     def _apply(self, entry: Entry, found: Division | None = None) -> None:
-        application = self._application(entry.term)
+        application = self.machine.application(entry.term)
         if found is not None:
             application.divided, application.cleared = found.batch, found.cleared
-        self._applied(application, self._carry_out(application, entry.index, self._proposals.commands_of(entry)))
+        self._applied(application, self.machine.carry_out(application, entry.index, self._proposals.commands_of(entry)))
 
     def _applied(self, application: Application, outcomes: Sequence[Outcome], *, first: int = 0) -> None:
-        """`first`: the index of the first entry, where several were applied together."""
-        self._reader.applied(self.state, first)
+        """Act on a batch that the engine has taken. If it holds several entries, `first` is the index of the first."""
+        self.group.reader.applied(self.machine.state, first)
         if application.cleared and application.divided is None:
-            self.compactions.want(application.cleared)  # a shard that is small by now is to be known as small
+            self.compactions.want(application.cleared)  # only a compaction shows that the shard has shrunk
         if application.promised < 0:  # resolved intents fill the memtable as logged values do
-            self._flushing.logged(-application.promised)
+            self.flusher.logged(-application.promised)
         for keys in application.removed:
             self.compactions.removed(keys)
         if application.merged:
             self._record_due = True
             self._with.on_merge(self)
-        self._proposals.applied(self.applied, self.state.term, outcomes)
+        self._proposals.applied(self.machine.applied, self.machine.state.term, outcomes)
 
-    def skip(self, entries: Sequence[Entry]) -> None:
-        """The engine is another one, which has these entries: tell their proposers what became of them."""
-        reached = applied_of(self.engine)
-        self.cache.clear()
-        self.gaps.clear()
-        self._read_horizons()
+    def _skip(self, entries: Sequence[Entry]) -> None:
+        """Tell the proposers the outcomes of entries that a repair's new engine has applied already."""
+        reached = applied_of(self.machine.engine)
+        self.machine.forget_engine()
         for entry in entries:
-            self.state = replace(reached, index=entry.index, term=entry.term)
-            self._reader.applied(self.state)
+            self.machine.state = replace(reached, index=entry.index, term=entry.term)
+            self.group.reader.applied(self.machine.state)
             if self._proposals.at(entry.index) is not None:
-                outcomes = outcomes_of(self.engine, reached, self.descriptor, entry)
+                outcomes = outcomes_of(self.machine.engine, reached, self.descriptor, entry)
                 self._proposals.applied(entry.index, entry.term, outcomes)
 
     # ---- leading ---------------------------------------------------------------------------------
 
     def lease_until_us(self, now_us: int) -> int:
-        """The end of this leader's lease, by the monotonic clock, during which it reads alone; 0 without one."""
-        if not self.led_term:
-            return 0
-        if self.alone:
-            return FOREVER_US
-        if self.asleep and self._node.is_leader:
-            self._with.sleep.extend_lease(self)
-        return self._node.at(now_us).lease_until_us
+        """Return until when this leader may read without asking the others, by the monotonic clock, or else 0."""
+        return self.group.lease_until_us(now_us) if self.led_term else 0
 
     def _role_changed(self) -> None:
         term = self.led_term
         role = self._node.raft.role.name.lower().replace("_", "-")
-        _log.info("shard %d: %s in term %d, leader %s", self.id, role, self.term, self.lead or "unknown")
+        _log.info("shard %d: %s in term %d, leader %s", self.id, role, self.group.term, self.group.lead or "unknown")
         if term and not (self._node.is_leader and self._node.term == term):
             self._end_serving()
         self._changed()
@@ -509,46 +514,42 @@ class Replica(GroupMember):
     def _begin_serving(self) -> None:
         """Begin to serve if an entry of the leader's own term is applied, and so everything before it (rule R6)."""
         term = self._node.term
-        if self._log.term(self.applied) != term:
+        if self.machine.log.term(self.machine.applied) != term:
             return
         self.led_term = term
         self._changed()
 
     def _end_serving(self) -> None:
-        """Leadership is lost: what is in the log may or may not be committed by the next leader."""
+        """Stop serving as leader. Entries in the log get an unknown outcome, as the next leader may commit them."""
         self.led_term = 0
         self._proposals.lose(queued=False)
         self._refuse()
-        self._pins.close()
+        self.machine.pins.close()
 
     # ---- the end of its service ------------------------------------------------------------------
-
-    async def flush(self, *, shrink: bool = False) -> None:
-        """Make the engine durable up to what is applied now, and cut the log behind that if it is long or to shrink."""
-        await self._flushing.flush(shrink=shrink)
 
     @property
     def damage(self) -> DamageError | None:
         """The damage in the replica's files. It may go on all the same, until another replica takes its place."""
         if isinstance(self.failure, DamageError):
             return self.failure
-        return self.engine.damage or self._log.damage or self.files.damage
+        return self.machine.damage
 
     def _repaired(self) -> None:
-        """The engine is another one, and whole: whoever could not read the last one may try again."""
-        self._flushing.installed()
+        """Announce that a whole engine has replaced the damaged one, so that readers try again."""
+        self.flusher.installed()
         self._changed()
 
     @property
     def is_whole(self) -> bool:
-        """Whether its state can be had by other nodes."""
-        return self.failure is None and self.damage is None and not self.installing and self.applied > 0
+        """Whether the replica has a sound state, which it could send to another node."""
+        return self.failure is None and self.damage is None and not self.machine.installing and self.machine.applied > 0
 
     def fail(self, error: Exception) -> None:
-        """Stop after an error: nothing is served, answered or sent any more; the node is told."""
+        """Stop after an error, and tell the node. The replica serves, answers and sends nothing from now on."""
         if self.failure is None and isinstance(error, DatabaseError | OSError):
             try:
-                self.resign()
+                self.group.resign()
             except Exception:  # noqa: BLE001 - it may read the log, and the failed step must not count as done
                 _log.exception("shard %d: it could not hand over before it stopped", self.id)
         self._stop(error)
@@ -558,11 +559,9 @@ class Replica(GroupMember):
     def _stop(self, error: Exception) -> None:
         if self.failure is not None:
             return
-        self.rouse()
-        self.failure = error
+        self.group.stop(error)
         self.led_term = 0
         if self._defer_timer is not None:
             self._defer_timer.cancel()
-        self._tell_no_more()
         self._proposals.lose(queued=True)
         self._changed()

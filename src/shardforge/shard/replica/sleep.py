@@ -239,7 +239,7 @@ class Sleep:
         meta = self._find(META_SHARD)
         if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:
             return False
-        return meta.lead is None or (meta.hurries and not meta.is_leader) or meta.state.term != meta.term
+        return meta.lead is None or (meta.hurries and not meta.is_leader) or not meta.has_applied_own_term
 
 
 def _name_for(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:

@@ -364,13 +364,9 @@ WINDOW_RECORD = TxnId(0)
 """The id under which the oracle's bound is kept; no transaction has it."""
 
 
-_SPLIT_HEAD: Final = bytes((0x91, 0x97, 10))
-"""An entry with one command, of seven fields, the first of which is Split's tag."""
-
-
-def is_split(data: bytes) -> bool:
-    """Whether an entry's data is a Split: told without decoding it."""
-    return data.startswith(_SPLIT_HEAD)
+def split_in(commands: Sequence[Command]) -> Split | None:
+    """Return the split among the commands of an entry, if there is one. A split is always alone in its entry."""
+    return commands[0] if commands and isinstance(commands[0], Split) else None
 
 
 _WITH_PIECE_BYTES: Final = 1 << 20

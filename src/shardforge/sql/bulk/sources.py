@@ -80,10 +80,12 @@ async def _linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, wo
     replica = await shard.copy_at(timestamp, rows)
     if replica is None or replica.damage is not None:
         return False
-    engine = replica.engine
+    engine = replica.machine.engine
 
     def is_unchanged() -> bool:  # one that was split, replaced or removed meanwhile has let go of rows
-        return replica.is_whole and replica.engine is engine and replica.descriptor.epoch == shard.descriptor.epoch
+        return (
+            replica.is_whole and replica.machine.engine is engine and replica.descriptor.epoch == shard.descriptor.epoch
+        )
 
     try:
         await work.blocking.run(partial(engine.checkpoint, folder))

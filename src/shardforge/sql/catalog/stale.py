@@ -96,13 +96,13 @@ class StaleCatalog(CatalogStore):
 
     def _changed(self, timestamp: Timestamp) -> bool:
         parts = [*self._store.router.shards_of(_START, _END), *self._store.router.shards_of(*_STATISTICS)]
-        applied = [shard.replica.applied for shard, _, _ in parts]
+        applied = [shard.machine.applied for shard, _, _ in parts]
         if applied == self._seen:
             return False
         found = [version.timestamp for part in parts for version in self._since(*part)]
         self._seen = applied if all(one <= timestamp for one in found) else []
         # A deletion may have been collected, with all that it deleted.
-        collected = any(shard.replica.gc_threshold > self._as_of for shard, _, _ in parts)
+        collected = any(shard.machine.gc_threshold > self._as_of for shard, _, _ in parts)
         return collected or any(one <= timestamp for one in found)
 
     def _since(self, shard: ShardReader, low: bytes, high: bytes) -> Iterator[mvcc.Version]:

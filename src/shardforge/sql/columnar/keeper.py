@@ -150,7 +150,7 @@ class Keeper:
     async def _drop_emptied(self) -> None:
         """Remove the resting tables that have lost most of their rows: no feed tells them."""
         copy, coordinator = self._copy, self._coordinator
-        state = coordinator.oracle.last, sum(replica.applied for replica in coordinator.client.host.live)
+        state = coordinator.oracle.last, sum(replica.machine.applied for replica in coordinator.client.host.live)
         if state == self._measured:
             return
         self._measured = state
@@ -179,7 +179,7 @@ class Keeper:
     def _begin_survey(self) -> bool:
         if self._ahead is not None and not self._ahead.done():
             return False
-        size = sum(replica.size_bytes for replica in self._coordinator.client.host.live)
+        size = sum(replica.machine.size_bytes for replica in self._coordinator.client.host.live)
         if self._is_alone() and size >= AHEAD_ROWS * _ROW_BYTES_MIN:
             self._ahead = asyncio.create_task(self._survey(), name="columnar copy")
         return True

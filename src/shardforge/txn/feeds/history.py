@@ -107,7 +107,7 @@ class History:
                 before += size
             elif span.start < place.key:
                 replica = self._coordinator.client.host.find(shard.id)
-                here = replica.engine if replica is not None and replica.is_whole else None
+                here = replica.machine.engine if replica is not None and replica.is_whole else None
                 before += size * (0.5 if here is None else here.share_before(place.engine_key))
         return before / (total or 1)
 

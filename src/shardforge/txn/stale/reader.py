@@ -38,7 +38,7 @@ def checked(shard: ShardReader, timestamp: Timestamp) -> ShardReader:
     """The replica, for what a reader at `timestamp` opens before it yields. Raises 57P03, 72000."""
     if not shard.is_current():
         raise being_replaced(shard)
-    if timestamp < shard.replica.gc_threshold:
+    if timestamp < shard.machine.gc_threshold:
         raise too_old()
     return shard
 

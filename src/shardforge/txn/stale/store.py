@@ -24,7 +24,7 @@ WAIT_SECONDS: Final = 1.0
 
 def holds_all(host: Host) -> bool:
     """Whether every key's shard has a replica here, with a state in it that can be read."""
-    return host.whole and all(replica.applied and replica.damage is None for replica in host.live)
+    return host.whole and all(replica.machine.applied and replica.damage is None for replica in host.live)
 
 
 class StaleStore:
@@ -52,7 +52,7 @@ class StaleStore:
         return [ShardReader(replica) for replica in self.host.live]
 
     def _has_versions_at(self, timestamp: Timestamp) -> bool:
-        return all(timestamp >= shard.replica.gc_threshold for shard in self.router.shards)
+        return all(timestamp >= shard.machine.gc_threshold for shard in self.router.shards)
 
     @property
     def whole(self) -> bool:
@@ -63,7 +63,7 @@ class StaleStore:
         """Whether the router leads to replicas as they are; it is made again where they have changed."""
         if all(shard.is_current() for shard in self.router.shards):
             return True
-        if not self.whole or any(replica.installing for replica in self.host.live):
+        if not self.whole or any(replica.machine.installing for replica in self.host.live):
             return False
         self.router.replace(self._shards())
         return True
@@ -93,7 +93,7 @@ class StaleStore:
         """Read at the newest closed timestamp whose state is here. Never goes back."""
         if not self._closed.waiting or not self.readable():
             return
-        newest = self._closed.usable({r.id: r.applied for r in self.host.replicas})
+        newest = self._closed.usable({r.id: r.machine.applied for r in self.host.replicas})
         if newest > self._replicas.closed and self._has_versions_at(newest):
             self.moved(newest)
             self._replicas.closed = newest

@@ -117,7 +117,7 @@ async def test_a_rollback_leaves_nothing(small: list[str]) -> None:
         assert await run(session, "SELECT * FROM t") == [(1, "old", 1)]
         assert node.instance is not None
         await Purger(node.instance.catalog, node.instance.store).purge()
-        engines = [replica.engine for replica in node.instance.store.host.replicas]
+        engines = [replica.machine.engine for replica in node.instance.store.host.replicas]
         assert len([pair for engine in engines for pair in engine.scan(b"vr", b"vs")]) == 1
 
 

@@ -211,7 +211,7 @@ async def test_no_client_is_told_before_its_rows_are_there(monkeypatch: pytest.M
 def left(node: Node) -> int:
     """Intents, and pieces of files."""
     assert node.instance is not None, "running"
-    engines = [replica.engine for replica in node.instance.store.host.replicas]
+    engines = [replica.machine.engine for replica in node.instance.store.host.replicas]
     return sum(1 for engine in engines for kind in (b"i", b"f") for _ in engine.scan(kind, kind + b"\xff"))
 
 

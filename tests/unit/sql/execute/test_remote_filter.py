@@ -176,7 +176,7 @@ SPANS = [(b"h000000", b"h004000"), (b"h004000", b"i")]
 async def pages(remote_filters: RemoteFilters, *, reverse: bool, rows_max: int = 4_096) -> list[list[bytes]]:
     """The keys in each answer of a leader whose rows have the numbers 0 to 999 over and over."""
     store = await open_store(None, Config(), SystemClock(), Inline())
-    shard, store.services.leaders.remote_filters = store.router.shard_of(b"h"), remote_filters
+    shard, store.services.leaders.sql.remote_filters = store.router.shard_of(b"h"), remote_filters
     shard.leader.engine.write([mvcc.put_version(b"h%06d" % n, 5, b"%d" % (n % 1000)) for n in range(ROWS)])
     found, rest = [], list(reversed(SPANS) if reverse else SPANS)
     while rest:

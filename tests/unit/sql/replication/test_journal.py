@@ -36,7 +36,7 @@ class Source:
     def pieces(self):
         """How many keys of the journal are stored."""
         spans = journal.spans(self.node.instance.catalog.current("shardforge").database.id)
-        engines = [replica.engine for replica in self.node.host.replicas]
+        engines = [replica.machine.engine for replica in self.node.host.replicas]
         return len({key for engine in engines for span in spans for key, _ in engine.scan(*mvcc.versions_of(*span))})
 
 

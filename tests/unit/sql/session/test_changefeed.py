@@ -182,7 +182,7 @@ async def test_a_feed_that_meets_damage_goes_on_where_another_node_leads(
 
     async def replaced(self: Leader, damage: DamageError) -> None:
         damages.append(damage)
-        engine = self.replica.engine
+        engine = self.replica.machine.engine
         assert isinstance(engine, MemoryEngine)
         engine.spoiled = frozenset()  # as the files of another node
 
@@ -191,7 +191,7 @@ async def test_a_feed_that_meets_damage_goes_on_where_another_node_leads(
     await run(session, "UPDATE t SET v = 1 WHERE id % 2 = 0")
     monkeypatch.setattr(Leader, "replaced", replaced)
     for replica in node.host.replicas[1:]:
-        engine = replica.engine
+        engine = replica.machine.engine
         assert isinstance(engine, MemoryEngine)
         versions = [key for key in engine.pairs if key.startswith(b"v")]
         engine.spoiled = frozenset({versions[len(versions) // 2]})

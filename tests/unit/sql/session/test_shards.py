@@ -74,7 +74,7 @@ async def _sticky() -> None:
         assert isinstance(store, Store)
 
         async def shown() -> list[tuple[int, bool]]:
-            written = sticky_of(load_rows(node.host.meta.engine).values())
+            written = sticky_of(load_rows(node.host.meta.machine.engine).values())
             found = [(row[0], row[-1]) for row in await run(session, "SHOW SHARDS")]
             assert {shard for shard, sticky in found if sticky} == written
             return found

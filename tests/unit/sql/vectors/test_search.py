@@ -405,7 +405,7 @@ def test_every_node_uses_the_index_also_after_the_controller_is_lost() -> None:
     with cluster(nodes=3) as made:
 
         def term_of_the_table(node: int) -> int:
-            return made._running[node].host.replicas[1].term
+            return made._running[node].host.replicas[1].group.term
 
         def search_beside(controller: int) -> None:
             other = next(node for node in made.nodes if node != controller)

@@ -106,7 +106,7 @@ class SequenceStore:
         """Take part in a membership. Without one, only stored positions can be read."""
         self._store, self._peers = store, peers
         peers.membership.calls.answer(SEQUENCE, self._on_request)
-        store.services.leaders.next_key = self._next_key
+        store.services.leaders.sql.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:
         """The reserves by storage number. Removing an entry only leaves a gap in its values."""

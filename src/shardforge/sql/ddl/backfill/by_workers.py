@@ -107,7 +107,7 @@ async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Bound
         cuts = [shard.descriptor.span.start for shard in others]
         replica = ddl.store.coordinator.client.host.find(first.id)
         if not cuts and replica is not None and replica.is_whole:
-            cuts = cuts_of_span(replica.engine, start, end, count)
+            cuts = cuts_of_span(replica.machine.engine, start, end, count)
         spans = list(pairwise([start, *cuts, end]))
     size = -(-len(spans) // count)
     return [spans[at : at + size] for at in range(0, len(spans), size)]

@@ -60,11 +60,13 @@ async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[t
         client.seed(existing(stored, _known(coordinator, None)))
         told = await _descriptions(client, _known(coordinator, spans))
     else:
-        told = {replica.id: (replica.lead or None, replica) for replica in client.host.live}
+        told = {replica.id: (replica.group.lead or None, replica) for replica in client.host.live}
     found, sticky = [], sticky_of(stored.values())
     for shard in _known(coordinator, spans):
         leader, state = told.get(shard.id) or (None, client.host.find(shard.id))
         bounds = [printed(shown(key), names) for key in shard.span.bounds]
+        if isinstance(state, Replica):
+            state = Description(state.group.members, state.machine.size_bytes, state.machine.ledger.collected)
         held = (None, None) if state is None else (",".join(map(str, state.members.voters)), state.size_bytes)
         found.append((shard.id, *bounds, shard.epoch, leader, *held, shard.id in sticky))
     return found
