@@ -145,14 +145,11 @@ class Operations:
             return counts(self._own_status(controller_node))
         book = self._peering.book
         wanted = copies_wanted(self._live.now.replication.factor, machine_count(book.members), book.machines_ever)
-        replicas = self._host.live
+        groups = [replica.group for replica in self._host.live]
         return Known(
-            sum(
-                len(r.group.members.voters) < wanted or bool(r.group.members.voters_outgoing or r.failure)
-                for r in replicas
-            )
+            sum(len(g.members.voters) < wanted or bool(g.members.voters_outgoing or g.failure) for g in groups)
             + len(self._host.lost),
-            sum(r.group.lead is None for r in replicas),
+            sum(g.lead is None for g in groups),
         )
 
     # ---- the controller's part -------------------------------------------------------------------

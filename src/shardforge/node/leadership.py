@@ -39,9 +39,7 @@ async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
         )
 
     for _ in range(ROUNDS):
-        led = [
-            replica for replica in host.live if replica.group.is_leader and replica.failure is None and heirs(replica)
-        ]
+        led = [replica for replica in host.live if replica.group.is_leader and heirs(replica)]
         if not led:
             return
         for replica in led:

@@ -18,6 +18,7 @@ from shardforge.rpc.calls import NOTHING, A, Calls, Method, R
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
@@ -159,7 +160,7 @@ class ShardLeaders:
 
     async def _survey(self, shard: ShardId) -> Balance:
         """Where the bytes of a shard are, by the sizes of its files, once its loads have become versions."""
-        async with self._leader(shard).loads_paused(LOADS_SECONDS):
+        async with loads_paused(self._leader(shard), LOADS_SECONDS):
             return await self._balance(self._led(shard))
 
     async def _balance(self, replica: Replica) -> Balance:
@@ -205,7 +206,7 @@ class ShardLeaders:
 
     async def _cut(self, asked: tuple[ShardId, int, bytes, ShardId]) -> ShardDescriptor:
         shard, attempt, at, child = asked
-        async with self._leader(shard).loads_paused(LOADS_SECONDS):
+        async with loads_paused(self._leader(shard), LOADS_SECONDS):
             await self._ready(shard)
             replica = self._led(shard)
             epoch = replica.descriptor.epoch + 1
@@ -214,20 +215,11 @@ class ShardLeaders:
     async def _seal(self, asked: tuple[ShardId, int, int]) -> Merge:
         """Seal a shard. The answer is the command that makes it a part of its neighbour, in the given epoch."""
         shard, attempt, epoch = asked
-        async with self._leader(shard).loads_paused(LOADS_SECONDS):
+        async with loads_paused(self._leader(shard), LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
         receipts = await run_preemptible(mvcc.receipts, Sparse(self._led(shard).machine.engine))
-        replica = self._led(shard)
-        return Merge(
-            attempt,
-            shard,
-            sealed.span,
-            epoch,
-            replica.machine.gc_threshold,
-            sealed.absorbed,
-            replica.machine.ledger,
-            receipts,
-        )
+        state = self._led(shard).machine
+        return Merge(attempt, shard, sealed.span, epoch, state.gc_threshold, sealed.absorbed, state.ledger, receipts)
 
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
         """Apply a command, also in a sealed shard; what the shard is then."""

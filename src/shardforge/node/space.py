@@ -134,11 +134,8 @@ class DiskWatch:
             size = replica.machine.log.size
             if excess <= 0 or size <= SMALL_LOG_BYTES:
                 return
-            if (
-                host.find(replica.id) is replica
-                and replica.is_whole
-                and replica.machine.applied == before.get(replica.id)
-            ):
+            is_idle = replica.machine.applied == before.get(replica.id)
+            if host.find(replica.id) is replica and replica.is_whole and is_idle:
                 excess -= size
                 await replica.flusher.flush(shrink=True)
 

@@ -83,11 +83,12 @@ async def test_the_record_stays_while_a_shard_has_intents(store: LoneStore) -> N
     home, far = await orphan(store, committed=True)
     assert far.pending.add(PendingCommit(TXN, Timestamp(0), FAR))
     far.pending.commits[TXN].end()  # so this tenure leaves it alone
-    assert not await Orphans(home).sweep_records()
+    orphans = Orphans(home, store.services.client, store.services.leaders.calls)
+    assert not await orphans.sweep_records()
     await store.drain()
     assert record_of(home.engine, ANCHOR, TXN) is not None
     await resolved_by_the_next_tenure(store, far)
-    assert await Orphans(home).sweep_records()
+    assert await orphans.sweep_records()
     await store.drain()
     assert record_of(home.engine, ANCHOR, TXN) is None
     assert await store.coordinator.read_latest(FAR[0]) == b"x"

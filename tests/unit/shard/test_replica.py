@@ -597,7 +597,7 @@ async def test_after_a_failed_sync_the_shard_stops_and_the_outcome_is_unknown(st
 @given_by(on_failing_logs)
 async def test_a_failed_sync_stops_a_leader_that_cannot_even_resign(store, logs, stopped):
     logs[1].fails = True
-    unreadable = patch.object(type(store.host.meta), "resign", side_effect=DamageError("the log cannot be read"))
+    unreadable = patch.object(type(store.host.meta.group), "resign", side_effect=DamageError("the log cannot be read"))
     with unreadable, pytest.raises(TransactionError) as caught:
         await write(store, {A: b"2"})
     assert (caught.value.sqlstate, stopped) == ("40003", [1])

@@ -12,6 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.pauses import loads_paused
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
@@ -251,12 +252,12 @@ async def test_its_shards_are_not_reshaped_while_it_lives(node: Node) -> None:
     assert held
     for one in held:
         with pytest.raises(DatabaseError, match="large transaction"):
-            async with one.loads_paused(0):
+            async with loads_paused(one, 0):
                 pytest.fail("it may be split")
     await run(session, "COMMIT")
     await at_rest(node)
     for one in held:
-        async with one.loads_paused(0):
+        async with loads_paused(one, 0):
             assert not one.occupied
 
 
@@ -279,7 +280,7 @@ async def test_a_split_by_hand_waits_for_it_and_keeps_nobody_waiting(node: Node)
 async def test_while_loads_are_paused_only_large_transactions_wait(node: Node) -> None:
     store = store_of(node)
     paused = leaders(node)[0]
-    async with paused.loads_paused(1):
+    async with loads_paused(paused, 1):
         fill = asyncio.create_task(run(session_of(node), FILL))
         await until(lambda: any(one.streamed for one in store.coordinator.live.values()))
         for number in range(1, 20):

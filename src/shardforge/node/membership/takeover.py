@@ -187,9 +187,8 @@ class Claimant:
 
     def _has_entry(self, shard: ShardId, term: int, index: int) -> bool:
         replica = self._host.find(shard)
-        return replica is not None and (
-            index <= replica.group.commit_index or replica.group.raft.log.matches(index, term)
-        )
+        group = None if replica is None else replica.group
+        return group is not None and (index <= group.commit_index or group.raft.log.matches(index, term))
 
     def _use_addresses(self, testimonies: dict[str, Testimony]) -> None:
         """Witnesses that do not hold their ids tell their addresses when they take over."""

@@ -236,9 +236,9 @@ class Measure(Call["Measured"], frozen=True, tag=51):
     remote_filter: bytes
     """It tells by the key which rows count; empty: all do."""
     spans_in_all: int
-    """The caller adds up so many spans. Their errors cancel out, so each needs a smaller sample."""
+    """The number of spans that the caller adds up. Their errors cancel out, so each needs a smaller sample."""
     enough: int = 0
-    """Unless 0, the smallest sample will do, and the count may stop at so many rows."""
+    """If this is not 0, the smallest sample will do, and the count may stop once it has reached this number."""
 
 
 class Measured(Answer, frozen=True, tag=151):
@@ -321,7 +321,7 @@ class LockNext(TxnCall["NextLocked"], frozen=True, tag=24):
 
     step: int
     serial: bytes
-    """What `NextKey` takes."""
+    """The SQL layer's name for the sequence and the table. The leader passes it to its `NextKey` hook."""
 
 
 class NextLocked(Answer, frozen=True, tag=114):
@@ -461,7 +461,7 @@ class ChangeRow(TxnCall["ChangeAnswer"], frozen=True, tag=60):
 
     key: bytes
     change: Any
-    """What the leader's `compute` takes."""
+    """The SQL layer's description of the change. The leader passes it to its `Compute` hook."""
     confirmed: Sequence[TxnId]
     """Earlier changes whose answers the sender has got."""
     began_us: int | None = None
@@ -576,7 +576,7 @@ class Renew(Call["News"], frozen=True, tag=33):
     incarnation: int
     oldest: Timestamp
     segment: Timestamp = INFINITY
-    """As in `Allocate`."""
+    """The newest segment of the caller's timeline."""
 
 
 class Leave(Call["News"], frozen=True, tag=34):
@@ -595,4 +595,4 @@ class News(Answer, frozen=True, tag=130):
     segments: Sequence[Segment] | None = ()
     """What the caller's timeline lacks up to `last`; None if the answer does not tell."""
     indexes: Sequence[int] = ()
-    """The read index of the last timestamp in each of an `Allocate`'s shards; see `Found`. It may be left empty."""
+    """The read index of the last timestamp in each of an `Allocate`'s shards, as `Found.index`. It may be empty."""

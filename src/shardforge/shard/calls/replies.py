@@ -1,4 +1,4 @@
-"""Outcomes that come by callback. A future would cost its waiter an iteration of the event loop, and a coroutine."""
+"""Delivers the outcome of a call to a callback. A future would cost a coroutine, and an iteration of the event loop."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.shard.calls.messages import MovedError
 T = TypeVar("T")
 
 Reply: TypeAlias = Callable[[T | DatabaseError], None]
-"""It gets an answer or an error once, perhaps before the function that took it has returned."""
+"""A callback that gets an answer or an error once, perhaps before the function that took it has returned."""
 
 log = logging.getLogger("shardforge.shard")
 
@@ -28,36 +28,36 @@ class Awaited:
         self._worker: asyncio.Task[Any] | None = None
 
     def give_up(self) -> None:
-        """Want no reply any more, and cancel the task if there is one. The call may still be carried out."""
+        """Drop the listener, and cancel the call's task if it has one. The call may still be carried out."""
         self._listener = None
         if self._worker is not None:
             self._worker.cancel()
 
 
 class Later(Awaited, Generic[T]):
-    """An outcome for one listener."""
+    """An outcome that will be known later, and is delivered to one listener."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._settled_as: T | DatabaseError | None = None
+        self._outcome: T | DatabaseError | None = None
 
     def then(self, reply: Reply[T]) -> Awaited | None:
-        """Set the listener. None: it has got the outcome already."""
-        if self._settled_as is None:
+        """Set the listener. Return None if the outcome was known already, so that the listener has got it."""
+        if self._outcome is None:
             self._listener = reply
             return self
-        reply(self._settled_as)
+        reply(self._outcome)
         return None
 
     def settle(self, outcome: T | DatabaseError) -> None:
         """Give the outcome. Only the first one counts."""
-        if self._settled_as is None:
-            reply, self._listener, self._settled_as = self._listener, None, outcome
+        if self._outcome is None:
+            reply, self._listener, self._outcome = self._listener, None, outcome
             if reply is not None:
                 tell(reply, outcome)
 
     def break_off(self, error: DatabaseError) -> None:
-        """A step towards the outcome has failed; see `tell`."""
+        """End with an error. `tell` calls this when a callback of this object has raised an exception."""
         self.settle(error)
 
     def settle_by(self, task: asyncio.Task[T]) -> None:
@@ -73,8 +73,8 @@ class Later(Awaited, Generic[T]):
             self.settle(error if isinstance(error, DatabaseError) else internal_error())
 
     async def wait(self) -> T:
-        """Be the listener: return the answer, or raise the error. A cancellation gives up."""
-        outcome = self._settled_as
+        """Wait for the outcome, and return the answer or raise the error. If the waiter is cancelled, it gives up."""
+        outcome = self._outcome
         if outcome is None:
             waiter: asyncio.Future[T | DatabaseError] = asyncio.get_running_loop().create_future()
             self._listener = partial(settle, waiter)
@@ -89,9 +89,10 @@ class Later(Awaited, Generic[T]):
 
 
 def tell(reply: Reply[T], outcome: T | DatabaseError) -> None:
-    """Run a reply. Its failure is not raised, because the others of its frame or entry wait behind it.
+    """Call a reply, and log its exception instead of raising it. Others of the same frame or entry wait behind it.
 
-    If the reply is a method of an object with `break_off`, that gets the failure, and answers whoever waits for it.
+    If the failed reply is a method of an object with `break_off`, that method gets an error, so that the object's own
+    caller is still answered.
     """
     try:
         reply(outcome)
@@ -103,5 +104,5 @@ def tell(reply: Reply[T], outcome: T | DatabaseError) -> None:
 
 
 def internal_error() -> DatabaseError:
-    """What a caller is told of an exception that was logged."""
+    """Return the error that a caller gets in place of an exception that was logged."""
     return DatabaseError("a call to a shard failed: internal error; see error.log of its leader's node", "XX000")

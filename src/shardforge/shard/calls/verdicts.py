@@ -1,4 +1,4 @@
-"""What has become of a commit, by name. Only messages and the log write "aborted" as the timestamp 0. PURE."""
+"""The outcomes of a commit as named values. Messages and the log write "aborted" as the timestamp 0 instead. PURE."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Committed:
 
 
 class Aborted:
-    """None of its writes will ever be seen."""
+    """None of the transaction's writes will ever be seen."""
 
 
 class Retry:

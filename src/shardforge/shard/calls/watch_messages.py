@@ -14,16 +14,19 @@ class Pull(Call["Pulled"], frozen=True, tag=40):
     node: NodeId
     watcher: int
     spans: Sequence[Bounds]
-    """In order."""
+    """The watched spans, in key order."""
     infix: bytes
-    """Only keys that contain it count."""
+    """Only keys that contain these bytes are noted."""
     hints_max: int
     watch: int
     taken: int
-    """The watcher has so many hints of that watch."""
+    """The number of hints that the watcher already has of that watch."""
     timestamp: Timestamp
     pending_max: int | None
-    """None waits for the commits that may end up at or before the timestamp. Else so many of their keys are named."""
+    """With None, the leader waits for the commits that may end up at or before the timestamp.
+
+    With a number, it does not wait, and names up to that many of their keys instead.
+    """
 
 
 class Pulled(Answer, frozen=True, tag=140):
@@ -37,4 +40,4 @@ class Pulled(Answer, frozen=True, tag=140):
     closed: Timestamp
     """No further hint will be at or below it."""
     pending: Sequence[bytes] | None
-    """None: they are too many."""
+    """The keys of the commits that were not waited for, or None if there are too many."""

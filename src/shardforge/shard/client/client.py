@@ -37,9 +37,9 @@ UNKNOWN: Final = ShardId(-1)
 UNREACHABLE_SECONDS: Final = 10.0
 """How long a call looks for a leader."""
 ANSWER_SECONDS: Final = 2.5
-"""A leader answers `Working` well before."""
+"""A call is repeated after this long without an answer. A leader says `Working` well before."""
 BYTES_A_SECOND: Final = 5e6
-"""A large call has more time, as if the network were so slow."""
+"""A large call is given more time, as if the network had this speed."""
 PAUSE_SECONDS_MIN: Final = 0.02
 BACKOFF: Final = Backoff(PAUSE_SECONDS_MIN, 0.25)
 LOCATE_SECONDS: Final = 0.5
@@ -49,7 +49,7 @@ APPLY_SECONDS: Final = 0.005
 """How long a reader waits for its replica to apply entries that it has, before it asks the leader."""
 READ_SHARDS_MAX: Final = 16
 UNREAD_ALLOCATIONS_MAX: Final = 32
-"""A shard's read index is no longer fetched with timestamps after so many were allocated without a read of it."""
+"""A shard's read index stops coming with timestamps after this many allocations without a read of the shard."""
 
 
 class Shard:
@@ -63,30 +63,30 @@ class Shard:
         """Its epoch is 0 where the span's shard is not known."""
         self.node = NodeId(node)
         self.age = age
-        """The newest tenure that was heard of in the span."""
+        """The newest tenure that this process has heard of for any key of the span."""
         self.tenure = age if node else 0
         self.local = local
         """The door to the leader, if that is in this process."""
         self.leader = None if local is None else local.applied
         self.retired = False
         self.answered: list[TxnId] = []
-        """The lone changes that the next one confirms."""
+        """The lone changes whose answers have come. The next lone change confirms them to the leader."""
         self.recovering_at = 0.0
         """When the span's next leader last said that it is still finding its intents."""
         self.listeners: list[Callable[[], None]] = []
-        """Each is called when it is retired."""
+        """These are called when the handle is retired."""
         self._client = client
         self._copy: ShardReader | None = None
         self._copied = 0
         """The replica on this node has every commit up to this timestamp."""
         self._offer = (0, 0)
-        """A later timestamp, and the entry that the replica has to apply for it."""
+        """A later timestamp, and the entry that the replica must apply before it can be read at that timestamp."""
         self._expected = 0
         """The timestamp up to which the leader has told the replica to apply at once."""
         self.unread_allocations = 0
 
     def retire(self) -> None:
-        """Another handle has taken the place of this one."""
+        """End this handle, because another one has taken its place. Its waiting calls get MovedError."""
         self.retired, self.local, self.leader, self._copy = True, None, None, None
         for remote in [remote for remote in self._client.unanswered.values() if remote.shard is self]:
             remote.moved()
@@ -96,7 +96,7 @@ class Shard:
     # ---- calls -----------------------------------------------------------------------------------
 
     def call(self, call: Call[A], reply: Reply[A]) -> Awaited | None:
-        """Give `reply` what `ask` would return or raise. None: that has happened already."""
+        """Make a call, and give `reply` the answer or the error. Return None if `reply` was called already."""
         leader = self.leader
         if leader is None:
             return RemoteCall(self._client, self, call).begin().then(reply)
@@ -107,7 +107,7 @@ class Shard:
         return None
 
     async def ask(self, call: Call[A]) -> A:
-        """The leader's answer. Raises its refusal, MovedError, and 57P03 when there is no leader for long."""
+        """Make a call, and return its answer. Raises the refusal, MovedError, or 57P03 if no leader is found."""
         leader = self.leader
         if leader is None:
             return await RemoteCall(self._client, self, call).begin().wait()
@@ -119,7 +119,10 @@ class Shard:
     # ---- reads of this node's replica ------------------------------------------------------------
 
     def reader(self, timestamp: int) -> ShardReader | None:
-        """The replica on this node, if it has the commits up to a timestamp but for those that are pending there."""
+        """Return a reader of this node's replica if that can be read at a timestamp, or else None.
+
+        The replica then has every commit up to the timestamp, except for those that the reader's `pending` names.
+        """
         leader = self.leader
         if leader is not None:
             return leader if leader.reads_at(timestamp) else None
@@ -135,7 +138,7 @@ class Shard:
         return copy
 
     def offer(self, timestamp: int, index: int) -> None:
-        """The leader has named the read index of a timestamp; 0 is none."""
+        """Note the read index that the leader has named for a timestamp. The index 0 means that it has named none."""
         if not index or self.leader is not None or self.retired:
             return
         if self._copy is None or not self._copy.is_current():
@@ -148,7 +151,7 @@ class Shard:
         self._client.note_read(self)
 
     def expect(self, timestamp: int, index: int) -> None:
-        """A read index has come with its timestamp, and the replica is about to apply that entry; 0 is none."""
+        """Note a read index that has come with its timestamp. The leader has told the replica to apply that entry."""
         copy = self._copy
         if index and copy is not None and timestamp > self._offer[0]:
             if copy.machine.applied >= self._offer[1]:
@@ -156,7 +159,7 @@ class Shard:
             self._offer, self._expected = (timestamp, index), timestamp
 
     async def catches_up(self, timestamp: int) -> bool:
-        """Wait for a replica that is about to have the commits up to a timestamp. True: `reader` is worth a look."""
+        """Wait briefly for the entry that `expect` has noted. Return True if `reader` may succeed now."""
         copy, index = self._copy, self._offer[1]
         if copy is None or not self._copied < timestamp <= self._expected or not copy.is_current():
             return False
@@ -169,7 +172,10 @@ class Shard:
         return False
 
     async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
-        """This node's replica, once its engine has every commit for which `Close` waits. Raises: as `ask`."""
+        """Return this node's replica once its engine has all commits up to a timestamp, or None if it does not soon.
+
+        With `spans`, only the commits on their keys are waited for. Raises what `ask` raises.
+        """
         replica = self._client.host.find(self.id)
         if replica is None:
             return None
@@ -194,11 +200,11 @@ class RemoteCall(Later[A]):
         self._call = call
         self._number = client.calls = client.calls + 1
         self._pause = 0.0
-        """The pause after the last loss; 0 while there was none."""
+        """The pause after the last lost copy, or 0 while none was lost."""
         self.framed = False
         """Whether its answer is to come in a frame. Only the first copy goes in one."""
         self.silence = 0.0
-        """For how many seconds of ticks that answer has not come."""
+        """For how many seconds that answer has been missing, counted in ticks."""
         self._heard = 0.0
 
     def begin(self) -> Later[A]:
@@ -233,7 +239,7 @@ class RemoteCall(Later[A]):
         self.take(outcome)
 
     def take(self, outcome: Answer | DatabaseError | None) -> None:
-        """Act on what has become of the last copy. None: it may be lost."""
+        """Act on the outcome of the last copy. None means that the copy or its answer may be lost."""
         client, kind = self._client, type(outcome)
         if self._number not in client.unanswered:
             return
@@ -262,7 +268,10 @@ class RemoteCall(Later[A]):
         self.take(ConsensusError(problem, hint="Try again in a moment, or look at it with: shardforge cluster status"))
 
     def moved(self) -> None:
-        """Take no answer any more (rule R6). The caller hears of it when the change of the map is over."""
+        """End the call with MovedError, and ignore a late answer (rule R6).
+
+        The caller is told in the next iteration of the event loop, when the change of the map is over.
+        """
         del self._client.unanswered[self._number]
         asyncio.get_running_loop().call_soon(self.settle, MovedError())
 
@@ -282,7 +291,7 @@ class ShardClient:
         """The number of the last call. A process that starts again does not use its former numbers."""
         self.unanswered: dict[int, RemoteCall[Any]] = {}
         self.listeners: list[Callable[[], None]] = []
-        """Each is called when the map has changed."""
+        """These are called when the map has changed."""
         self.recovering: list[Location] = []
         """The leaders here that are finding their intents. Their tenure is still 0."""
         self.replica_reads = 0
@@ -296,7 +305,7 @@ class ShardClient:
         network.serve(LOCATE, self._on_locate)
 
     def now(self) -> float:
-        """Seconds of the monotonic clock."""
+        """Return the time of the monotonic clock in seconds."""
         return self._clock.monotonic_ns() / 1e9
 
     def is_alone(self) -> bool:
@@ -304,7 +313,7 @@ class ShardClient:
         return all(node == self.host.node for node in self._nodes())
 
     def failure(self, shard: Shard) -> Exception | None:
-        """Why a shard has stopped that no other node can lead."""
+        """Return the error that has stopped a shard's replica here, if no other node can lead that shard."""
         replica = self.host.find(shard.id)
         return replica.failure if replica is not None and replica.group.alone else None
 
@@ -318,13 +327,13 @@ class ShardClient:
                 remote.take(decode_error(answer) if isinstance(answer, bytes) else answer)
 
     def repeat_calls(self, node: NodeId) -> None:
-        """Frames to or from a node may be lost."""
+        """Repeat the calls that went to a node in frames, because its connection has broken."""
         for remote in list(self.unanswered.values()):
             if remote.framed and remote.shard.node == node:
                 remote.take(None)
 
     def tick(self, seconds: float) -> None:
-        """So much time has passed. Repeat the calls whose frames were lost without a sign."""
+        """Count `seconds` of silence, and repeat the calls whose frames have gone unanswered for too long."""
         for remote in list(self.unanswered.values()):
             remote.silence += seconds
             if remote.framed and remote.silence >= ANSWER_SECONDS:
@@ -333,13 +342,13 @@ class ShardClient:
     # ---- read indexes that come with timestamps --------------------------------------------------
 
     def note_read(self, shard: Shard) -> None:
-        """A read has called a leader, though this node has a replica."""
+        """Note that a read had to call the leader although this node has a replica, which a read index would open."""
         shard.unread_allocations = 0
         if shard.node == self.router.shard_of(META_START).node and shard not in self._read:
             self._read = [*self._read, shard][-READ_SHARDS_MAX:]
 
     def read_lately(self) -> list[Shard]:
-        """The shards whose read indexes are worth asking for with the next timestamp."""
+        """Return the shards whose read indexes are worth asking for with the next timestamp."""
         for shard in self._read:
             shard.unread_allocations += 1
         self._read = [
@@ -350,7 +359,7 @@ class ShardClient:
     # ---- calls that follow moves -----------------------------------------------------------------
 
     async def ask_at(self, key: bytes, call: Call[A]) -> A:
-        """The answer of whichever leader has a key. Raises: as `Shard.ask`, but for MovedError."""
+        """Call the leader of a key, and follow the key if it moves. Raises what `Shard.ask` does, except MovedError."""
         while True:
             try:
                 return await self.router.shard_of(key).ask(call)
@@ -358,7 +367,7 @@ class ShardClient:
                 continue
 
     async def ask_over(self, spans: Iterable[Bounds], call: Call[A]) -> list[tuple[Shard, A]]:
-        """The answers of leaders that together have all keys of the spans. Raises: as `ask_at`."""
+        """Call the leaders of all keys in the spans, and return their answers. Raises what `ask_at` raises."""
         found: list[tuple[Shard, A]] = []
         while True:
             shards = list({shard: None for start, end in spans for shard, _, _ in self.router.shards_of(start, end)})
@@ -372,7 +381,7 @@ class ShardClient:
     # ---- the map ---------------------------------------------------------------------------------
 
     def learn(self, location: Location, local: Door | None = None) -> None:
-        """A leader has said what it leads."""
+        """Enter what a leader has said of itself into the map, unless a newer tenure is known there."""
         span = location.descriptor.span
         if not location.tenure:
             for shard, _, _ in self.router.shards_of(span.start, span.end):
@@ -381,14 +390,14 @@ class ShardClient:
             self._install(Shard(self, location.descriptor, location.tenure, location.node, local))
 
     def seed(self, descriptors: Iterable[ShardDescriptor]) -> None:
-        """Name the shards of spans of which nothing is known."""
+        """Enter shards without a leader into the map, in the spans of which nothing is known yet."""
         for descriptor in descriptors:
             known = [shard for shard, _, _ in self.router.shards_of(descriptor.span.start, descriptor.span.end)]
             if not any(shard.descriptor.epoch for shard in known):
                 self._install(Shard(self, descriptor, min([shard.age for shard in known])))
 
     def forget(self, shard: Shard) -> None:
-        """A handle's tenure is over, and the next one is not known."""
+        """Replace a handle whose tenure is over by one without a leader."""
         if not shard.retired:
             self._install(Shard(self, shard.descriptor, shard.age))
 
@@ -470,7 +479,7 @@ class _Gathering(Later[list[A | None]]):
 
 
 def call_all(calls: Sequence[tuple[Shard, Call[A]]], reply: Reply[list[A | None]]) -> Awaited:
-    """Give `reply` what `ask_all` would return or raise."""
+    """Make several calls at once. `reply` gets the list that `ask_all` would return, or its error."""
     gathering: _Gathering[A] = _Gathering()
     gathering.begin(calls).then(reply)
     return gathering

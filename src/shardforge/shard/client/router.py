@@ -13,7 +13,7 @@ from shardforge.shard.state.descriptor import ShardDescriptor, tiles
 
 
 class Routed(Protocol):
-    """The target of a map: anything that stands for one shard."""
+    """Anything that stands for one shard, and so can be an entry of the map."""
 
     @property
     def descriptor(self) -> ShardDescriptor: ...
@@ -29,7 +29,7 @@ class Router(Generic[R]):
 
     def __init__(self, shards: Iterable[R]) -> None:
         self.generation = 0
-        """Grows with every new map."""
+        """This number grows with every change of the map."""
         self.replace(shards)
 
     def replace(self, shards: Iterable[R]) -> None:

@@ -39,7 +39,7 @@ def joined_shards(directory: DataDirectory) -> tuple[list[ShardDescriptor], Lost
 
 
 def add_shards(directory: DataDirectory, shards: Sequence[ShardDescriptor]) -> None:
-    """Make room for replicas that their groups will fill. Blocks."""
+    """Make the empty folders of replicas that their groups will fill. This blocks."""
     for descriptor in shards:
         assert not descriptor.voters, "a newcomer learns its group from it"
         if directory.shard(descriptor.id).path.exists():

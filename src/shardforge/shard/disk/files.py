@@ -40,7 +40,7 @@ from shardforge.storage.space import segment_size
 from shardforge.storage.wal.log import RaftLog
 
 KEPT = "read-only"
-"""The file that says that a shard is damaged, and that there is no other copy: removing it is a person's decision."""
+"""The name of the file that marks a damaged shard without another copy. Only a person removes it."""
 
 
 class ReadOnly(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ class ReadOnly(msgspec.Struct, frozen=True):
     commits: str = ""
     """The commits that its log has lost."""
     writes: Sequence[KeyValue] = ()
-    """Some of what they wrote, as far as it can be told."""
+    """Some of the writes of those commits, as far as they could be read."""
 
 
 class ShardFiles(ABC):
@@ -66,12 +66,12 @@ class ShardFiles(ABC):
 
     @property
     def kept(self) -> ReadOnly | None:
-        """The argument of `keep_files`, from this process or an earlier one."""
+        """Why the shard is read-only, as this process or an earlier one has passed it to `keep_files`."""
         return None
 
     @abstractmethod
     def open(self) -> tuple[Engine, ShardLog]:
-        """Engine and log as they were left. Raises DamageError."""
+        """Open the engine and the log as they were left. Raises DamageError."""
 
     def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
         """Salvage the only copy of a damaged shard (`repair.salvage`). Raises DamageError if nothing is left."""
@@ -79,45 +79,48 @@ class ShardFiles(ABC):
 
     @abstractmethod
     def renew(self, engine: Engine) -> Engine:
-        """An engine that takes writes, over the files of one that takes none any more, as of its last flush.
+        """Open a new engine over the files of one that has stopped taking writes. It has the state of the last flush.
 
-        If those are damaged, it rewrites no files and counts as damaged too.
+        If the files are damaged, the new engine counts as damaged too, and rewrites none of them.
         """
 
     @abstractmethod
     def stage(self) -> Engine:
-        """An empty engine beside the present one, for `install` or `drop`."""
+        """Make an empty engine beside the present one. It ends by `install`, `replace` or `drop`."""
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine that is not installed."""
         staged.close()
 
     def replace(self, staged: Engine, damaged: Engine) -> None:
-        """Make the staged engine, which holds what the damaged one does, the shard's; the log goes on as it is."""
+        """Put a staged engine in the place of a damaged one with the same state. The log stays as it is."""
         staged.flush()
 
     def tell(self, repaired: str) -> None:  # noqa: B027
-        """Note damage that cost nothing, for people."""
+        """Report to the operator some damage that was repaired without loss."""
 
     @abstractmethod
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
-        """Put the staged engine in the old one's place, durably, and the log behind it. Both engines are closed."""
+        """Put a staged engine in the old one's place, durably, and let the log continue from its state.
+
+        Return the engine that is in use from now on. The old one is closed.
+        """
 
     def keep_files(self, why: ReadOnly) -> None:  # noqa: B027
-        """Open engines from now on that rewrite no files: some are damaged, and there is no other copy."""
+        """Keep future engines from rewriting files, because some are damaged and there is no other copy."""
 
     def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
-        """Have a second copy of the engine's state, as of entry `since` or a later one. Raises OSError."""
+        """Make sure that a second copy of the engine exists, as of entry `since` or a later one. Raises OSError."""
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:  # noqa: B027
-        """Note span, epoch and replicas where people look for them, and a start does."""
+        """Write down the shard's span, epoch and replicas, for operators and for the next start."""
 
     @abstractmethod
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
-        """Make the child of a division out of the parent's engine, durably; None: it is there already."""
+        """Make the child of a split from the parent's engine, durably. Return None if it exists already."""
 
     def checks(self) -> Iterator[Check]:
-        """Checks that together read what belongs to neither engine nor log."""
+        """Return checks that together read the files that belong to neither the engine nor the log."""
         return iter(())
 
 
@@ -191,7 +194,7 @@ class DiskFiles(ShardFiles):
         self._files = OsFiles()
         self._note = self._folder.path / KEPT
         self._chosen: Engine | None = None
-        """The staged engine that metadata.toml named last: its folder must stay."""
+        """The staged engine that metadata.toml has named last. Its folder must not be removed."""
 
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
@@ -210,7 +213,7 @@ class DiskFiles(ShardFiles):
         return engine, log
 
     def renew(self, engine: Engine) -> Engine:
-        """Another engine in the same folder. The first one is only read from now on."""
+        """Open another engine in the same folder. The first one is only read from now on."""
         assert isinstance(engine, RocksEngine)
         engine.retire()
         damaged = engine.damage is not None or self.kept is not None
@@ -236,7 +239,7 @@ class DiskFiles(ShardFiles):
         self._promote(staged, damaged, installing=False)
 
     def tell(self, repaired: str) -> None:
-        """The node's log, `cluster status` and the events have it."""
+        """Have the repair shown in the node's log, in `cluster status` and among the events."""
         self._directory.repaired.append(f"shard {self._shard}: {repaired}")
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
@@ -247,9 +250,9 @@ class DiskFiles(ShardFiles):
         return staged
 
     def _promote(self, staged: Engine, old: Engine, *, installing: bool) -> None:
-        """Put a staged engine's files in the old one's place; again, after a full disk has stopped it.
+        """Put a staged engine's files in the old one's place. If a full disk stops this, it may be called again.
 
-        Damaged files are kept for people, up to a limit.
+        Damaged files are kept for the operator, up to a limit.
         """
         assert isinstance(staged, RocksEngine)
         assert isinstance(old, RocksEngine)
@@ -272,9 +275,10 @@ class DiskFiles(ShardFiles):
         engine.exchange(self._engine(path))
 
     def open_salvaged(self, shard: ShardDescriptor, node: NodeId, wall_us: int) -> tuple[Engine, ShardLog]:
-        """Open what is left, and note what is not.
+        """Open what is left of a damaged shard, and note what is lost.
 
-        Not in a cluster of several nodes: a crash may have kept this one from noting that others have the shard too.
+        A node of a larger cluster does not salvage. A crash may have kept it from noting that others have the shard
+        too.
         """
         if self._directory.identity.members != (node,):
             return self.open()
@@ -296,7 +300,7 @@ class DiskFiles(ShardFiles):
 
     @property
     def kept(self) -> ReadOnly | None:
-        """Why engines rewrite no files; None: they do."""
+        """Why the shard is read-only, or None if it is not."""
         try:
             return msgspec.json.decode(self._note.read_bytes() or b"{}", type=ReadOnly)
         except FileNotFoundError:
@@ -309,7 +313,7 @@ class DiskFiles(ShardFiles):
         write_whole(self._files, self._note, msgspec.json.encode(why))
 
     def copy_catalog(self, engine: Engine, since: int) -> None:
-        """Write one, unless it is there."""
+        """Write a copy of the catalog, unless the present one is new enough."""
         try:
             if index_of(self._files, self._folder.path) >= since:
                 return
@@ -318,7 +322,7 @@ class DiskFiles(ShardFiles):
         write_copy(self._files, self._folder.path, engine)
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:
-        """Write them into metadata.toml."""
+        """Write the shard's description into metadata.toml."""
         self._directory.write_metadata(metadata_of(replace(shard, voters=replicas)))
 
     def checks(self) -> Iterator[Check]:
@@ -327,7 +331,7 @@ class DiskFiles(ShardFiles):
         yield self._check_copy
 
     def _check_copy(self, _: int) -> tuple[int, bool]:
-        """Remove one that is damaged: the next one is written with the next flush, and says what happened."""
+        """Check the catalog's copy, and remove it if it is damaged. The next flush writes a new one."""
         path = self._folder.path / COPY_NAME
         try:
             return (path.stat().st_size if index_of(self._files, self._folder.path) else 0), False
@@ -376,7 +380,7 @@ Forked: TypeAlias = tuple[ShardFiles, Engine, ShardLog]
 
 
 def fork(files: ShardFiles, division: Division, engine: Engine) -> Forked | None:
-    """Make and open the child of a division; None: it is there already, and older than this entry's replay. Blocks."""
+    """Make and open the child of a split. Return None if it exists already, as in a replay. This blocks."""
     made = files.fork(division, engine)
     return None if made is None else (made, *made.open())
 

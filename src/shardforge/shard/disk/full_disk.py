@@ -29,9 +29,9 @@ from shardforge.storage.space import reserve_size
 AGAIN_SECONDS = 0.2
 """How often a full disk is tried again."""
 SPARE_BYTES: Final = 256 << 10
-"""New values leave so much room in the log."""
+"""Commands that store values must leave this much room in the log."""
 LAST_BYTES: Final = 64 << 10
-"""Deletes leave so much."""
+"""Deletes must leave this much room in the log."""
 RELEASED_BYTES: Final = 256 << 10
 """This much of the reserve is given back for each attempt."""
 
@@ -71,7 +71,7 @@ class Room:
 
     def __init__(self, clock: Clock, blocking: Blocking, disk: NodeSpace) -> None:
         self.missing: NoSpaceError | None = None
-        """Set while the replica waits for room: nothing else of it goes on."""
+        """The error of the write for which the replica is waiting for room, or None. Nothing else goes on meanwhile."""
         self._clock = clock
         self._blocking = blocking
         self._disk = disk
@@ -80,7 +80,7 @@ class Room:
         """Bytes that were admitted since the disk became full."""
 
     def close(self) -> None:
-        """Wait no more."""
+        """Make every wait for room fail, because the replica is being closed."""
         self._closed = True
 
     def is_ample(self, log: ShardLog, size: int) -> bool:
@@ -88,9 +88,9 @@ class Room:
         return not self._disk.full and log.room >= size + SPARE_BYTES
 
     async def admit(self, log: ShardLog, size: int, *, alone: bool, grows: bool) -> Refuses | None:
-        """Take room for a leader's next entry. Returns which commands are to be refused; None: it can be made.
+        """Reserve room for a leader's next entry. Return None if it fits, or else a test for the commands to refuse.
 
-        `alone`: no other node could lead. `grows`: the entry stores values.
+        `alone` says that no other node could lead the shard, and `grows` that the entry stores values.
         """
         disk = self._disk
         fits = await self.take(log, size + SPARE_BYTES)
@@ -108,7 +108,7 @@ class Room:
         return None
 
     async def take(self, log: ShardLog, size: int) -> bool:
-        """Have the log allocate so many bytes behind its end; whether it could."""
+        """Have the log allocate `size` bytes behind its end. Return False if the disk has no room for them."""
         before = log.room
         if before >= size:
             return True
@@ -121,7 +121,7 @@ class Room:
         return True
 
     async def found_for(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Do the work once there is room. Raises NoSpaceError when the replica is closed before."""
+        """Do some work, and repeat it for as long as the disk is full. Raises NoSpaceError if the replica closes."""
         while True:
             waited = self.missing is not None
             try:

@@ -1,4 +1,4 @@
-"""The disk of a node, as its replicas share it: how full it is, and how they have it looked at again."""
+"""Tells the replicas of a node how full their disk is, and has it measured again when they have written much."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ _LOOKS_BEFORE_FULL = 8
 
 
 class Watch(Protocol):
-    """The watcher of a real disk; see `node.space`."""
+    """Measures a real disk, and manages its reserve of space. `node/space.py` implements it."""
 
     async def look(self, *, refused: bool = False) -> None:
-        """Bring `NodeSpace` up to date. `refused`: a write has just found no room."""
+        """Measure the disk, and update `NodeSpace`. `refused` says that a write has just found no room."""
         ...
 
     async def release(self, size: int) -> None:
-        """Give back so many bytes of the reserve."""
+        """Give `size` bytes of the reserve back to the file system."""
         ...
 
 
@@ -33,22 +33,22 @@ class NodeSpace:
         self._until_look = 0
 
     def learn(self, space: Space, unwritten: int) -> None:
-        """Take what a look has found."""
+        """Note a new measurement. The replicas have accepted `unwritten` further bytes that are not on the disk yet."""
         self.space, self.full = space, space.pressure is Pressure.FULL
         self._until_look = (space.free - full_mark(space.total, unwritten)) // _LOOKS_BEFORE_FULL
 
     async def taken(self, size: int) -> None:
-        """A log has taken so many bytes. Writers can fill a disk between two regular looks, so one may be due."""
+        """Count bytes that a log has allocated, and measure again if due. Writers can fill a disk very quickly."""
         self._until_look -= size
         if self._until_look < 0 and self.watch is not None:
             await self.watch.look()
 
     async def refused(self) -> None:
-        """A write has found no room."""
+        """Measure the disk at once, because a write has found no room."""
         if self.watch is not None:
             await self.watch.look(refused=True)
 
     async def release(self, size: int) -> None:
-        """Give so many bytes of the reserve to a write that cannot do without."""
+        """Give `size` bytes of the reserve to a write that must not be refused."""
         if self.watch is not None:
             await self.watch.release(size)

@@ -1,16 +1,16 @@
-"""How a shard is cut in two: what a Split makes of it, decided alike by every replica and every replay.
+"""Decides what a split makes of a shard. Every replica, and every replay, comes to the same result.
 
-A Split is alone in its entry. When that is applied, and before the next one is, the engine as it stands becomes the
-child's: a checkpoint, from which what is not the child's is removed; then, in one batch with the applied index, the
-parent's span shrinks, its epoch grows, and what is the child's goes. The child's own log begins at `FIRST`.
+A `Split` is alone in its entry, and is applied in two steps. First the child is made from a checkpoint of the parent's
+engine, without the keys that stay with the parent. Its log begins at `FIRST`. Then one batch shrinks the parent's span,
+raises its epoch, removes the child's keys, and notes the entry as applied.
 
     engine at i-1  --checkpoint-->  child: durable in its place  -->  parent: keys removed, span, epoch, applied i
 
-A crash before the child is in its place leaves nothing of it, and the replay makes it again out of the same state; one
-after that finds it there, and a replay leaves it alone. So nothing is ever removed that is not durable in the child.
+A crash during the first step leaves nothing of the child, and the replay makes it again from the same state. After a
+later crash the replay finds the child, and leaves it alone. So the parent removes only what is durable in the child.
 
-The child's first term is `FIRST`, and every first member's vote in it belongs to the proposer: it leads from the
-beginning, without an election, unless it has ceased to lead the parent before; nobody else can win that term.
+The child's first term is `FIRST`. All its members begin with their vote in that term given to the split's proposer, so
+nobody else can win it. The proposer leads the child without an election, if it still leads the parent.
 PURE.
 """
 
@@ -57,11 +57,9 @@ def division(shard: ShardDescriptor, members: ConfState, command: Split, term: i
     `attempt` is the shard's last attempt to merge. A split that was proposed before that one is refused.
     """
     span = shard.span
-    if command.term != term or command.epoch != shard.epoch + 1 or shard.id == META_SHARD:
-        return None
-    if command.merge_attempt != attempt:
-        return None
-    if not span.start < command.at < span.end or members.voters_outgoing:
+    if command.term != term or command.epoch != shard.epoch + 1 or command.merge_attempt != attempt:
+        return None  # it was proposed for another state of the shard
+    if shard.id == META_SHARD or not span.start < command.at < span.end or members.voters_outgoing:
         return None
     low, high = span.divide(command.at)
     replicas = tuple(NodeId(node) for node in sorted(members.voters))

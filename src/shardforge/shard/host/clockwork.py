@@ -13,12 +13,15 @@ if TYPE_CHECKING:
 
 EXPIRY_TICKS = 40
 HEARTBEATS_AT_ONCE = 2
-"""A node that leads nothing, or nothing that anybody asked for of late, looks at the clockwork once in so many
-heartbeats: wake-ups are what a node at rest costs, an election timeout is many more, and the lease still holds."""
+"""An idle node wakes up only once in this many heartbeats, and then takes all their ticks at once.
+
+A node is idle if it leads nothing, or nothing that was used of late. Wake-ups are its main cost. An election timeout
+lasts many more heartbeats, and the leases still hold.
+"""
 PATIENCE_MAX = 2.0
-"""A loop that is often late stretches its followers' election timeout, at most so many times."""
+"""If the event loop is often late, its followers' election timeout is stretched, by this factor at most."""
 LATE_MS = 5.0
-"""A pause of the loop, rather than the clock's grain."""
+"""A timer that is later than this shows a pause of the event loop, and not merely the clock's resolution."""
 TURNS = 2
 """The iterations of the event loop after which all that has arrived has been read."""
 
@@ -30,16 +33,16 @@ class Clockwork:
 
     def __init__(self, host: Host, clock: Clock) -> None:
         self.lag_ms = 0.0
-        """The longest that the loop was late of late: a follower's patience has to bear it."""
+        """The event loop's largest recent delay. Followers wait that much longer before they suspect their leader."""
         self._host = host
         self._clock = clock
         self._sleep = host.sleep
         self._timing = host.timing
 
     async def run(self) -> None:
-        """Tick all groups that are awake, several ticks at a time where that is enough.
+        """Tick all groups that are awake, until cancelled. Where nothing is urgent, several ticks come at once.
 
-        A pause of the loop counts as what was slept for, not as many ticks; followers bear the lag of late.
+        A pause of the event loop adds no ticks, because the messages of that time have not been read yet.
         """
         owed = 0.0
         ticks = beaten = 0
@@ -81,15 +84,13 @@ class Clockwork:
             replica.fail(error)
 
     def _steps(self) -> int:
-        """Ticks until something may be due: one while a shard has no leader, else those of one heartbeat or several."""
-        replicas = self._host.awake()
+        """Return the number of ticks to sleep: one while a shard has no leader, or else those of whole heartbeats."""
+        groups = [replica.group for replica in self._host.awake()]
         # The winner of a hurried election still says `hurries`.
         calm = self._host.meta_leads and self._host.slumber is not None
-        if self._sleep.hurries or (
-            not calm and any(replica.group.lead is None or replica.group.hurries for replica in replicas)
-        ):
+        if self._sleep.hurries or (not calm and any(group.lead is None or group.hurries for group in groups)):
             return 1
-        leading = bool(self._sleep.led_since_us) or any(replica.group.lead == self._host.node for replica in replicas)
+        leading = bool(self._sleep.led_since_us) or any(group.lead == self._host.node for group in groups)
         at_once = 1 if leading and not self._host.at_rest() else HEARTBEATS_AT_ONCE
         return self._timing.heartbeat_ticks * at_once
 

@@ -26,9 +26,9 @@ class Floor(NamedTuple):
 
 
 def admit(raft: Raft, floor: Floor, message: Message) -> bool:
-    """Bring a replica to its floor's term, with its vote spent; whether it may then take this message.
+    """Raise a replica's term to its floor's, with the vote spent. Return whether it may take the message.
 
-    It helps no log to an election that ends below the floor. That includes its own.
+    The replica supports no candidate whose log ends below the floor, not even itself.
     """
     if raft.term < floor.term:
         raft.become_follower(floor.term, NO_NODE)
@@ -45,6 +45,6 @@ def has_reached(raft: Raft, floor: Floor) -> bool:
 
 
 def renew_promise(raft: Raft, now_us: int) -> None:
-    """Help nobody to an election for a while, as after a start. A leader's lease may rest on the original's word."""
+    """Refuse all votes for a while, as after a start. A leader's lease may rest on a promise of the original disk."""
     if not raft.is_alone:
         raft.promised_until_us = now_us + raft.config.election_timeout_us + LONGER_US_MAX

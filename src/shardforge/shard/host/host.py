@@ -1,7 +1,8 @@
-"""All replicas of a node: opened from their directories, ticked, spoken to, and closed together.
+"""The host opens, finds and closes all replicas of a node.
 
-The host is the one place where a node's groups meet: one clockwork ticks them, messages of one loop iteration share a
-frame a peer (`peers`), and pieces of snapshots are served for all of them. It decides nothing.
+It is the one place where a node's Raft groups meet. One timer ticks them all (`clockwork`), their messages to each
+other node share frames (`shard/transport/peers.py`), and one service sends their snapshots. The host does not decide
+which replicas a node has. The controller does.
 """
 
 from __future__ import annotations
@@ -84,14 +85,14 @@ class Host:
         self.lost: dict[ShardId, DamageError] = {}
         """Shards whose replica here cannot be opened, until their groups have removed it."""
         self.repaired: Sequence[str] = ()
-        """Damage on this node's disk that cost nothing; see `storage.layout`."""
+        """Descriptions of the damage on this node's disk that was repaired without loss, for the operator."""
         self.frozen: dict[ShardId, ReadOnly] = {}
         """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
         self.floors: Mapping[ShardId, Floor] = {}
         """What the replicas may have promised before this node moved to its address."""
         self.disk = NodeSpace()
         self.file_budget: FileBudget | None = None
-        """None where replicas have no files."""
+        """The limit of open files, or None if the replicas are in memory."""
         self._file_pressure = Pressure.OK
         self._files_of = files_of
         self._on_failure = on_failure
@@ -102,10 +103,10 @@ class Host:
         self._replicas: dict[ShardId, Replica] = {}
         self._ticked: list[Replica] | None = None
         self._ticked_at = 0
-        """The replicas that were awake at this count of `Sleep.changes`; None after one has come or gone."""
+        """`_ticked` lists the replicas that were awake when `Sleep.changes` had this value. It is None if outdated."""
         self._listeners: list[Callable[[Replica], None]] = []
         self.reshape_listeners: list[Callable[[Replica], None]] = []
-        """Before anything else happens, each gets the child of a split, or the replica that a merge has enlarged."""
+        """Each of these is the first to get the child of a split, or the replica that a merge has enlarged."""
         self._heard = Signal()
         self.scrub = Scrub(lambda: self.replicas, clock, blocking, randomness, options.scrub_rate)
         self._started = self._closing = False
@@ -181,9 +182,9 @@ class Host:
         return self._replicas.get(META_SHARD)
 
     def open(self, shards: Iterable[ShardDescriptor]) -> None:
-        """Open replicas, not started yet. Blocks.
+        """Open replicas without starting them. This blocks.
 
-        Raises: DamageError when nothing can be had of one that no other node has.
+        Raises DamageError if nothing can be saved of a shard that no other node has.
         """
         shards = list(shards)
         self._warn_of_files(len(self._replicas) + len(shards))  # first: there may be too few to open them
@@ -204,7 +205,7 @@ class Host:
 
     @property
     def shard_room(self) -> int | None:
-        """How many more replicas the limit of open files has room for; None: any number."""
+        """How many more replicas the limit of open files allows, or None if there is no limit."""
         return None if self.file_budget is None else max(0, self.file_budget.shards - len(self._replicas))
 
     def _warn_of_files(self, shards: int) -> None:
@@ -215,7 +216,7 @@ class Host:
                     logger.warning("%s", self.file_budget.warning(shards))
 
     def _over(self, descriptor: ShardDescriptor, files: ShardFiles, opening: Callable[[], Opened]) -> Replica:
-        """A replica over files that are opened now, or, if there is damage, closed again."""
+        """Open files, and make a replica over them. If that fails, as it may on damage, the files are closed again."""
         opened = opening()
         try:
             return Replica(descriptor, files, self._with, opened)
@@ -270,12 +271,12 @@ class Host:
         self._changed(again)
 
     def _give_up(self, replica: Replica, damage: DamageError) -> None:
-        """A replica that has stopped will not come back: whoever serves hears that it is damaged."""
+        """Mark a stopped replica as damaged for good, so that the controller replaces it."""
         replica.group.failure = damage
         self._changed(replica)
 
     async def drop(self, shard: ShardId) -> None:
-        """Close a replica that its group has removed; its files are the caller's to delete."""
+        """Close a replica that its group has removed. The caller deletes its files."""
         replica = self._replicas.pop(shard, None)
         if replica is not None:
             replica.group.rouse()
@@ -296,7 +297,7 @@ class Host:
         return self.space.pressure is not Pressure.OK
 
     def set_space(self, space: Space, unwritten: int = 0) -> None:
-        """Learn how much room the disk has; listeners hear of it when that changes anything."""
+        """Note how much room the disk has. If the pressure on it has changed, the listeners are told."""
         before = self.space
         self.disk.learn(space, unwritten)
         if before.pressure is not space.pressure and (meta := self.find_meta()) is not None:
@@ -305,35 +306,38 @@ class Host:
     def unwritten_bytes(self) -> int:
         """The bytes that the replicas have accepted, and still have to write to the disk."""
         if not self._unwritten_lull.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
-            self._unwritten = sum(
-                one.machine.unwritten_bytes for one in self._replicas.values() if one.id != META_SHARD
-            )
+            self._unwritten = sum(one.machine.unwritten_bytes for one in self.replicas if one.id != META_SHARD)
         meta = self.find_meta()
         return self._unwritten + (0 if meta is None else meta.machine.unwritten_bytes)
 
     @property
     def slumber(self) -> int | None:
-        """A value that stays the same while all of many data shards here sleep, on a disk with room; else None."""
+        """A number that stays the same for as long as all data shards here sleep, or None while one is awake.
+
+        Periodic work is left out while this number does not change. It is always None on a node with few replicas, or
+        with little room on its disk.
+        """
         if len(self._replicas) < MANY_REPLICAS or self.lacks_space():
             return None
         return None if len(self.awake()) > (META_SHARD in self._replicas) else self.sleep.changes
 
     @property
     def stillness(self) -> object:
-        """As `slumber`, but only while nothing is read or locked here either, as the leases tell."""
+        """A value that stays the same while all data shards sleep and nobody reads or locks here, or else None."""
         slumber = self.slumber
         if slumber is None or self.sleep.lone or not self.at_rest():
             return None
         return slumber, self.counters.entries, self.leases_asked
 
     def pause(self, period: float) -> float:
-        """The seconds until the next of the rounds that have this period."""
+        """Return how long periodic work sleeps until its next round. Idle nodes do theirs at the same moments."""
         return period if self.stillness is None else in_step(self._clock.wall_us(), period)
 
     def damaged(self) -> dict[ShardId, DamageError]:
-        """The shards whose replicas here are damaged, whether these go on for now or not. The logs tell each once.
+        """Return the shards whose replicas here are damaged, whether they still run or not. Each is logged once.
 
-        Without those that are being repaired: nobody else has to do anything for them.
+        This also begins their repair. A replica whose repair may still succeed is left out, because nobody else has to
+        act.
         """
         seen = {shard: replica.damage for shard, replica in self._replicas.items()}
         known = {shard: DamageError(why.reason) for shard, why in self.frozen.items() if shard in self._replicas}
@@ -376,7 +380,7 @@ class Host:
         forked: Forked | None,
         inherits_us: int | None,
     ) -> None:
-        """A replica was split: from here on the child is a replica like any other."""
+        """Start the child of a split. From now on it is a replica like any other."""
         self.counters.splits += 1
         child = self._replicas.get(shard.id)
         if child is None:
@@ -393,13 +397,11 @@ class Host:
         self._reshaped(child)
 
     def _keeps_logs(self) -> bool:
-        return any(
-            replica.group.commit_index <= FIRST for replica in self._replicas.values() if replica.descriptor.epoch > 1
-        )
+        return any(one.group.commit_index <= FIRST for one in self._replicas.values() if one.descriptor.epoch > 1)
 
     @property
     def whole(self) -> bool:
-        """Whether the replicas here hold every key: one may be missing that came out of a split on another node."""
+        """Whether the replicas here hold every key. The child of a split on other nodes may be missing."""
         return tiles(replica.descriptor for replica in self.live)
 
     def _changed(self, replica: Replica) -> None:
@@ -431,7 +433,7 @@ class Host:
     # ---- life ------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin to work: replay every log, vote, lead or follow."""
+        """Start all replicas, the clockwork and the scrub."""
         for replica in self.replicas:
             replica.start()
         self._started = True
@@ -446,7 +448,7 @@ class Host:
         return self._ticked
 
     def take_longest_sync_ns(self) -> int:
-        """The longest sync of a log since the last call, also if it has not ended."""
+        """Return the longest sync of a log since the last call, counting those that are still running."""
         longest_ns, self.counters.longest_sync_ns, now_ns = self.counters.longest_sync_ns, 0, self._clock.monotonic_ns()
         return max([longest_ns, *(replica.sync_overdue_ns(now_ns) for replica in self.awake())])
 
@@ -463,9 +465,9 @@ class Host:
         return bool(self._told)
 
     def _look_for_damage(self) -> None:
-        """Give up a damaged meta shard at once: the repair of other shards needs it.
+        """Report damage. If the meta shard is damaged here, hand it over at once, since other repairs need it.
 
-        Not for ever, as all may be damaged.
+        The node resigns at most once in `RESIGN_SECONDS`, because all replicas of the meta shard may be damaged.
         """
         for what in self.repaired[self._repairs_told :]:
             self._repairs_told += 1
@@ -481,7 +483,7 @@ class Host:
             meta.group.resign()
 
     def at_rest(self) -> bool:
-        """Whether for a while nothing was written here and no lease was asked for, as strong reads do."""
+        """Return whether nothing was written here for a while, and no read has asked for a lease."""
         return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
 
     def _on_lost(self, node: NodeId) -> None:
@@ -505,7 +507,7 @@ class Host:
                     replica.fail(damage)
                 except Exception as error:
                     log.exception("shard %d: a message of node %d", shard, sender)
-                    replica.fail(error)  # it alone: the others go on, and so does the connection
+                    replica.fail(error)  # only this replica stops, and the connection stays
         self._heard.send()
 
     def resign_where_damaged(self) -> None:
@@ -522,7 +524,7 @@ class Host:
             await replica.close()
 
     def kill(self) -> None:
-        """Stop at once, as a crash would. For tests and simulation."""
+        """Stop at once, as a crash would. Tests and the simulator use this."""
         self._closing = True
         self._tasks.cancel()
         for replica in self.replicas:
@@ -530,12 +532,12 @@ class Host:
 
 
 def _opening(descriptor: ShardDescriptor, files: ShardFiles, *, lone: bool) -> Callable[[], Opened]:
-    """How a replica's files are opened."""
+    """Return the function that opens a replica's files."""
     return partial(_open_catalog, files) if lone and descriptor.id == META_SHARD else files.open
 
 
 def _open_catalog(files: ShardFiles) -> Opened:
-    """Open the catalog's shard of a lone node and read it to its end: without it nothing works, so damage shows now."""
+    """Open the meta shard of a lone node, and read all of it. Nothing works without it, so damage must show now."""
     engine, log = files.open()
     try:
         read_everything(engine)

@@ -24,11 +24,11 @@ class Lease:
         self._endless = False
 
     def drop(self) -> None:
-        """Look it up again."""
+        """Forget the lease's end, so that the next `held` looks it up again."""
         self._until_us, self._endless = 0, False
 
     def held(self, upkeep: bool = False) -> bool:
-        """Whether the lease is held now. `upkeep` goes on without any client, so it does not end the node's rest."""
+        """Return whether the lease is held now. A call for `upkeep` serves no client, so the node stays at rest."""
         if self._endless:
             return True
         now_us = self._now_ns() // 1000

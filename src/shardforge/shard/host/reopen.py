@@ -32,7 +32,7 @@ log = logging.getLogger("shardforge.shard")
 
 
 class Reopener:
-    """The replicas of one node that are opened again."""
+    """Decides when the stopped replicas of one node are opened again."""
 
     def __init__(
         self,
@@ -41,31 +41,31 @@ class Reopener:
         reopen: Callable[[Replica], Awaitable[None]],
         give_up: Callable[[Replica, DamageError], None],
     ) -> None:
-        """`give_up` lets another replica take the place of one."""
+        """`give_up` is called for a replica that will not be tried again, so that another one takes its place."""
         self._clock = clock
         self._reopen = reopen
         self._give_up = give_up
         self._attempts: dict[ShardId, list[float]] = {}
-        """When each was opened again."""
+        """The times of the recent attempts to open each shard's replica."""
         self._tasks = tasks
 
     def consider(self, replica: Replica, error: Exception) -> None:
-        """A replica has stopped: open it again in a while if that may help."""
+        """Open a replica that has just stopped again after a pause, if that may help against the error."""
         if isinstance(error, OSError):
             error = failure(error, "write data")
         if not isinstance(error, StorageError):
-            return  # a mistake of ours would be made again
+            return  # a bug would only happen again
         now = self._clock.monotonic_ns() / 1e9
         attempts = [at for at in self._attempts.get(replica.id, ()) if now - at < FORGIVEN_SECONDS]
         self._attempts[replica.id] = attempts
         if error.sqlstate == DISK_FULL:
-            pause = PAUSES[0]  # for as long as it takes
+            pause = PAUSES[0]  # a full disk does not count as an attempt
         elif isinstance(error, DamageError):
             if not replica.group.only_copy:
                 self._give_up(replica, error)
             if not replica.group.only_copy or (attempts and replica.id != META_SHARD):
                 return
-            pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]  # what can still be read is all that there is
+            pause = PAUSES[min(len(attempts), len(PAUSES) - 1)]  # the only copy is opened with what is left of it
             attempts.append(now)
         elif len(attempts) >= len(PAUSES) and not replica.group.only_copy:
             self._give_up(replica, DamageError(f"the disk took no writes for long: {error.message}"))

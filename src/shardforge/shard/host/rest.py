@@ -1,4 +1,4 @@
-"""When a node is at rest. PURE."""
+"""Tells when a node is idle, so that its periodic work can be left out. PURE."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def in_step(wall_us: int, period: float) -> float:
 
 
 class Rest:
-    """Tells from counts of what was done so far whether anything was done of late."""
+    """Tells from counters of work whether any work was done recently."""
 
     __slots__ = ("_after_ns", "_counts", "_since_ns")
 
@@ -35,7 +35,7 @@ class Rest:
 
 
 class Lull:
-    """Lets a round over all shards be left out while what it depends on stays the same, but never for long."""
+    """Lets periodic work skip its rounds while the state that it depends on stays the same, but never for long."""
 
     def __init__(self, after_seconds: float = 0.0, longest_seconds: float = LULL_SECONDS) -> None:
         """Rounds go on for `after_seconds` after a change."""
@@ -45,7 +45,7 @@ class Lull:
         self._changed_at = self._done_at = 0.0
 
     def skips(self, now: float, state: object) -> bool:
-        """Whether to leave out this round. The state None stands for a node that is at work."""
+        """Return whether to leave out this round. A node that is at work passes the state None, and skips nothing."""
         if state is None or state != self._state:
             self._state, self._changed_at = state, now
         elif now - self._changed_at >= self._after_seconds and now - self._done_at < self._longest_seconds:
@@ -55,7 +55,7 @@ class Lull:
 
     @property
     def since(self) -> float | None:
-        """When the state last changed; None at work. It is the state of rounds that depend on the same things."""
+        """When the state last changed, or None while the node is at work. Another `Lull` can take this as its state."""
         return None if self._state is None else self._changed_at
 
     def end(self) -> None:

@@ -26,7 +26,7 @@ log = logging.getLogger("shardforge.shard")
 
 
 class Scrub:
-    """The reader of one node."""
+    """Reads all files of one node's replicas."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class Scrub:
         randomness: random.Random,
         rate: float,
     ) -> None:
-        """`rate`: bytes a second; 0: as many as read everything once a week."""
+        """`rate` is in bytes a second. With 0, the rate is chosen so that everything is read once a week."""
         self.bytes = 0
         """The bytes that were read so far."""
         self._replicas = replicas

@@ -232,8 +232,6 @@ class Decision(_CommitCall[Decided]):
         super().__init__(leader, call, call.lock_epoch, Later() if local is None else local)
         self._call = call
         self._local = local
-        self._has_record = True
-        """False once the commit was proposed without a commit record."""
         self._timestamp = Timestamp(0)
 
     def prewrite(self) -> int:
@@ -285,7 +283,7 @@ class Decision(_CommitCall[Decided]):
         leader, holder, timestamp = self.leader, self._holder, self._timestamp
         holder.busy += 1
         if self._local is not None and not self._has_waited:
-            self._local.unrecorded, self._has_record = timestamp, False
+            self._local.unrecorded = timestamp
             leader.propose(Commit(holder.txn, timestamp, leader.term, holder.writes), self._on_outcome)
         else:
             writes = holder.writes if commit.phase is Phase.PREWRITTEN else ()
@@ -318,7 +316,7 @@ class Decision(_CommitCall[Decided]):
         leader.changed.send()
         if outcome is Outcome.APPLIED:
             self._answer.settle(Decided(self._timestamp, True, holder.txn not in leader.holders))
-        elif not self._has_record:
+        elif self._local is not None and self._local.unrecorded is not None:
             self.fail(leader.failure(outcome))
         else:
             self._in_task(partial(self._answer_by_record, outcome))

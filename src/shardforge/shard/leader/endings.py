@@ -87,7 +87,7 @@ def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Ver
         Resolution(leader, commit.txn, verdict, commit.intents, size).begin(deferred=commit.committed)
     else:
         SpanResolution(leader, commit.txn, verdict, commit.spans).begin()
-    commit.settle()
+    commit.wake_waiters()
 
 
 async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: bool) -> None:

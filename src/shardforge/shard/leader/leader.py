@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
@@ -36,7 +35,6 @@ from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.lone_changes import LoneChanges
-from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.leader.span_locks import HeldSpans, spans_in_way
@@ -79,7 +77,7 @@ class CommitListener(Protocol):
 
 
 class Holder:
-    """What a leader has of one transaction, besides its pending commit."""
+    """What a leader knows of one transaction, besides its pending commit."""
 
     def __init__(self, txn: TxnId) -> None:
         self.txn = txn
@@ -102,7 +100,7 @@ class Holder:
         self.linked: tuple[bytes, ...] = ()
         """The first keys of the files whose `Ingest` it has ordered."""
         self.busy = 0
-        """Its commands under way. It does not end before their outcome is known."""
+        """The number of its commands in the log. The transaction does not end before their outcomes are known."""
         self.committing = False
         """Whether its client may have the answer to COMMIT before these locks are free."""
         self.refusal: DatabaseError | None = None
@@ -112,7 +110,7 @@ class Holder:
 
 
 class Leader(Tenure):
-    """One tenure."""
+    """One tenure of a shard's leader. It takes the services that its calls need from the node's `Leaders`."""
 
     def __init__(self, leaders: Leaders, replica: Replica) -> None:
         super().__init__(replica)
@@ -179,7 +177,7 @@ class Leader(Tenure):
             raise MovedError
 
     def end(self) -> None:
-        """The tenure is over. Commands that are in the log go on there, and whoever waits asks the next leader."""
+        """End the tenure. Commands that are in the log go on there, and whoever waits asks the next leader."""
         self.over, self.open = True, False
         self.machine.prepared = nothing_prepared
         self.tasks.cancel()
@@ -189,7 +187,7 @@ class Leader(Tenure):
         self.changed.send()
 
     def count(self, key: bytes) -> None:
-        """A key is asked for."""
+        """Count a request for a key towards the shard's load."""
         self._keys_asked += 1
         if not self._keys_asked % SAMPLED:
             self.load.asked(key, SAMPLED)
@@ -214,7 +212,10 @@ class Leader(Tenure):
         return later
 
     def resume(self, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
-        """Let a task do the rest of a call, or all of it, and settle `later`."""
+        """Let a task await the `rest` of a call, or run the whole call if that is None. `later` gets the outcome.
+
+        If the call meets damaged files, the task runs it again after the repair.
+        """
         task = self._call_tasks.spawn(self._answer_later(call, rest))
         if rest is not None:
             task.add_done_callback(lambda _: rest.close())  # a task that is cancelled early never awaits it
@@ -303,13 +304,13 @@ class Leader(Tenure):
 
     async def wait_for(self, commit: PendingCommit) -> None:
         """Return when a pending commit may have changed. Raises MovedError; 57P03 when nobody can decide it."""
-        settled = Signal()
-        commit.when_settled(settled.send)
+        decided = Signal()
+        commit.when_decided(decided.send)
         if commit.committed:
             self.replica.hurry()
         client = self._client
         stopped = commit.anchor and client.failure(client.router.shard_of(commit.anchor)) is not None
-        if not await settled.wait(0.0 if stopped else DECISION_SECONDS) and commit.phase is Phase.PREPARED:
+        if not await decided.wait(0.0 if stopped else DECISION_SECONDS) and commit.phase is Phase.PREPARED:
             await client.ask_at(commit.anchor, Describe())
         self.check()
 
@@ -429,7 +430,10 @@ class Leader(Tenure):
         return None if commit is None else commit.values
 
     def propose(self, command: Command, done: Done, stored: Callable[[], None] | None = None) -> None:
-        """Order a command; see `Replica.propose`. A tenure that is over orders nothing."""
+        """Propose a command for the log, as `Replica.propose` does. A very large value goes ahead in fragments.
+
+        If the tenure is over, the command is refused.
+        """
         if self.over:
             done(Outcome.REFUSED)
         elif (
@@ -449,7 +453,7 @@ class Leader(Tenure):
             self.replica.defer(command, done)
 
     def ordered(self, command: Command) -> asyncio.Future[Outcome]:
-        """Order a command; what becomes of it."""
+        """Propose a command, and return a future for its outcome."""
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self.propose(command, partial(settle, outcome))
         return outcome
@@ -462,7 +466,10 @@ class Leader(Tenure):
         return MovedError()
 
     async def log(self, command: Command, holder: Holder | None = None) -> None:
-        """Return when a command is applied; its holder is busy until then. Raises: see `failure`."""
+        """Propose a command, and return when it is applied. The holder counts as busy until then.
+
+        Raises 53100 if the disk is full, and MovedError if the tenure has ended.
+        """
         if holder is not None:
             holder.busy += 1
         try:
@@ -488,10 +495,6 @@ class Leader(Tenure):
         if any(len(holder.locks) > OCCUPYING for holder in self.holders.values()):
             return True
         return any(len(commit.keys) > OCCUPYING or bool(commit.files) for commit in self.pending.commits.values())
-
-    def loads_paused(self, seconds: float) -> AbstractAsyncContextManager[None]:
-        """Wait for the loads under way, and hold new ones back, so that the shard can be split or merged."""
-        return loads_paused(self, seconds)
 
 
 def lost_locks() -> TransactionError:

@@ -76,7 +76,7 @@ class Draft(Later[ChangeAnswer]):
         return self._newest(key)[1]
 
     def lock(self, key: bytes, strength: LockStrength) -> bytes | None:
-        """As `read`, and the key stays locked until the commit."""
+        """Return the newest value of a key, and have the key locked until the commit. Raises DeclinedError."""
         leader, batch = self._leader, self._leader.lone.gathering
         # Spans come first, because they no longer stop whoever has got the row from its queue.
         spans = spans_in_way(leader, self.txn, key, strength) if leader.spans else None

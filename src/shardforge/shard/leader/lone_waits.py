@@ -69,7 +69,7 @@ class LoneWait:
         end = partial(self._end, self._number)
         if isinstance(obstacle, PendingCommit):
             self._timer = loop.call_later(COMMIT_SECONDS, end, DECLINED)
-            obstacle.when_settled(partial(end, None))
+            obstacle.when_decided(partial(end, None))
             return
         timeout_ms: int = self._draft.call.timeout_ms
         if timeout_ms:

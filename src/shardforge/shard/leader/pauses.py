@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import TxnId
-
-if TYPE_CHECKING:
-    from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.leader import Leader
 
 POLL_SECONDS: Final = 0.01
 LOADS_SECONDS_MAX: Final = 120.0

@@ -77,10 +77,7 @@ async def begin_tenure(
     client.learn(leader.location, LocalLeader(leader))
     # A process that joins from now on has no lock of an earlier leader: these grant none without their lease.
     members = leader.oracle.members
-    asked = {
-        incarnation: leader.tasks.spawn(_claims_of(calls, leader.location, incarnation, node))
-        for incarnation, node in members.items()
-    }
+    asked = {one: leader.tasks.spawn(_claims_of(calls, leader.location, one, node)) for one, node in members.items()}
     if asked:
         await asyncio.wait(asked.values(), timeout=FORMER_LEADER_SECONDS)
         for incarnation, task in asked.items():

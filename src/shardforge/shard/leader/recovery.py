@@ -116,7 +116,7 @@ def _with_files(intents: Sequence[bytes], in_files: Sequence[bytes]) -> list[byt
 
 
 async def add_in_steps(pending: Pending, commit: PendingCommit) -> bool:
-    """Add a pending commit of many keys, letting others run. False: see `Pending.extend`."""
+    """Add a pending commit of many keys while other tasks run. Return False if an undecided commit has one of them."""
     pending.open(commit)
     for start in range(0, len(commit.keys), INTENTS_A_TURN):
         if start:

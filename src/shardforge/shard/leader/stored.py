@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import run_preemptible, yield_point
 from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadPortion
+from shardforge.shard.leader.leader import Leader
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, amount_of
-
-if TYPE_CHECKING:
-    from shardforge.shard.leader.leader import Leader
 
 
 def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:

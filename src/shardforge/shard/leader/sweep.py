@@ -31,10 +31,10 @@ class Sweep:
     """One pass over a shard, in steps."""
 
     def __init__(self, replica: Replica, until: Timestamp, draw: int, pairs_max: int) -> None:
-        """Nobody else knows the garbage of the commits up to `until`. `draw` chooses the stones."""
+        """Sweep for the garbage of the commits up to `until`, which is in no queue. `draw` chooses the stones."""
         self.done = False
         self.retained = Timestamp(0)
-        """The horizon that the garbage waits for which it had to leave of those commits; 0: there is none."""
+        """The horizon at which the garbage that this sweep had to leave can go, or 0 if it has left none."""
         self.left_stones = False
         """Whether garbage below the horizon may have stayed."""
         self._replica = replica
@@ -44,7 +44,7 @@ class Sweep:
         self._pairs_max = pairs_max
 
     def is_much(self, removed: int) -> bool:
-        """Whether a step that removes so many pairs leaves stones."""
+        """Return whether a step that removes this many pairs must leave stones."""
         return 3 * removed > self._pairs_max
 
     async def step(self, horizon: Timestamp, deletions_since: Timestamp) -> int:

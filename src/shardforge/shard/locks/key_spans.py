@@ -33,7 +33,7 @@ class KeySpans:
         self.bounds = list(bounds)
 
     def add(self, keys: Iterable[bytes]) -> None:
-        """Cover these keys too. It yields."""
+        """Widen the spans to cover these keys too. Other tasks may run meanwhile."""
         left = iter(keys)
         while some := sorted(islice(left, KEYS_A_STEP)):
             firsts = {key[:PLACE_BYTES]: key for key in reversed(some)}
@@ -78,7 +78,7 @@ def _gap(end: bytes, start: bytes) -> int:
 
 
 def _joined(spans: Sequence[Bounds], gap_max: int) -> list[Bounds]:
-    """Sorted spans, with those joined that overlap or lie so near to each other."""
+    """Join the sorted spans that overlap, or between which the gap is at most `gap_max`."""
     found = [spans[0]]
     for span in spans:
         start, end = found[-1]

@@ -6,10 +6,10 @@ whoever waits makes the future. It knows nothing of time, deadlock or durability
 
 Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a
 conflicting waiter before it. A holder asking for more goes to the head of the queue: everything behind it
-would have to wait for it anyway. Who need not wait for the holders does not wait for those in the queue
-either, as in PostgreSQL: a foreign key's check would else wait, amid its transaction, for a DELETE that waits
-for another one, and more transactions would deadlock.
-Source: PostgreSQL 15, table 13.3 (row-level locks); src/backend/client/heap/README.tuplock.
+would have to wait for it anyway. A request that conflicts with no holder is granted ahead of the queue,
+as in PostgreSQL. Otherwise the check of a foreign key would wait for a DELETE that is itself waiting, and more
+transactions would deadlock.
+Source: PostgreSQL 15, table 13.3 (row-level locks); src/backend/access/heap/README.tuplock.
 PURE.
 """
 
@@ -86,15 +86,12 @@ class _Row:
 class LockTable:
     """All row locks of one shard's leader."""
 
-    __slots__ = ("_in_turn", "_last", "_rows", "waiting")
-
     def __init__(self, *, in_turn: bool = False) -> None:
-        """`in_turn`: nobody overtakes a conflicting waiter. So it is with PostgreSQL's advisory locks."""
+        """With `in_turn`, no request overtakes a conflicting waiter. PostgreSQL's advisory locks work this way."""
         self._in_turn = in_turn
         self._rows: KeyTable[Hold | _Row] = KeyTable()
         self._last: Hold = (TxnId(0), LockStrength.KEY_SHARE)
-        """The hold on the last free row that was taken: a transaction that locks many keeps one `Hold` for all of them.
-        """
+        """The last `Hold` that was made. A transaction that locks many rows shares this one object among them."""
         self.waiting = 0
 
     def __len__(self) -> int:
@@ -134,7 +131,7 @@ class LockTable:
         return True
 
     def impose(self, key: bytes, txn: TxnId, strength: LockStrength) -> None:
-        """Give a lock that an earlier leader has granted, whoever else holds the row."""
+        """Grant a lock even if it conflicts, because an earlier leader has granted it."""
         if not self.acquire(key, txn, strength):
             row = self._rows[key]
             if not isinstance(row, _Row):
@@ -165,7 +162,7 @@ class LockTable:
         return waiter
 
     def cancel(self, waiter: Waiter) -> None:
-        """Withdraw a request; what it blocked goes on. No effect once it was granted."""
+        """Withdraw a request, and grant those that it has blocked. A request that was granted stays so."""
         if waiter.granted:
             return
         row = self._rows.get(waiter.key)
@@ -216,7 +213,7 @@ class LockTable:
         return row.queue[0].txn if isinstance(row, _Row) and row.queue else None
 
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
-        """(key, transaction, strength, granted) of every lock and waiter. Others run meanwhile, where they are many."""
+        """Yield (key, transaction, strength, granted) for every lock and waiter. Other tasks may run in between."""
         for key in chain.from_iterable(map(each, map(list, self._rows.parts()))):
             row = self._rows.get(key)
             if isinstance(row, _Row):
@@ -226,9 +223,9 @@ class LockTable:
                 yield key, row[0], row[1], True
 
     def blockers(self, waiter: Waiter, *, every: bool = True) -> Iterator[TxnId]:
-        """The transactions that the waiter waits for: conflicting holders, and conflicting waiters before it.
+        """Yield the transactions that a waiter waits for: conflicting holders, and conflicting waiters before it.
 
-        Unless `every` one is wanted, it leaves out waiters through whom a search for deadlocks finds nobody new.
+        If `every` is False, those waiters are left out that would lead a search for deadlocks to nobody new.
         """
         row = self._rows.get(waiter.key)
         if waiter.granted or not isinstance(row, _Row):

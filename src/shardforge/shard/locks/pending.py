@@ -47,32 +47,14 @@ class Phase(enum.Enum):
 class PendingCommit:
     """The keys that one transaction is committing in one shard."""
 
-    __slots__ = (
-        "_sorted",
-        "_waiters",
-        "anchor",
-        "below",
-        "files",
-        "floor",
-        "intents",
-        "keys",
-        "phase",
-        "places",
-        "resolve_first",
-        "spans",
-        "timestamp",
-        "txn",
-        "values",
-    )
-
     def __init__(self, txn: TxnId, floor: Timestamp, keys: Sequence[bytes], ordered: list[bytes] | None = None) -> None:
-        """`ordered`: the keys in order, if the caller has sorted them."""
+        """A caller that has sorted the keys already passes them as `ordered`."""
         self.txn = txn
         self.floor = floor
-        """Its timestamp will be above this one."""
+        """The commit's timestamp will be above this one."""
         self.keys = keys
         self.intents = keys
-        """The keys with an intent: all, unless some come in files."""
+        """The keys that have an intent. These are all keys, unless some come in files."""
         self.files: Sequence[bytes] = ()
         """The first keys of the files, each of which has an intent (`command.PrepareFile`)."""
         self.timestamp = Timestamp(0)
@@ -80,16 +62,16 @@ class PendingCommit:
         self.values: dict[bytes, bytes | None] | None = None
         """The prepared writes that are not versions yet."""
         self.anchor = b""
-        """Where its record is, once it is prepared."""
+        """The key beside which the commit record lies. It is set when the commit is prepared."""
         self.below: dict[bytes, PendingCommit] = _NOTHING_BELOW
-        """Older ones on the same keys, committed and not applied yet."""
+        """For each key, the older pending commit on it, which is committed but not yet resolved."""
         self.phase = Phase.PREWRITTEN
         self.resolve_first: Callable[[Collection[bytes]], None] | None = None
-        """Orders the resolution of some keys before anything that is proposed from now on, while it is under way."""
+        """While the intents are being resolved, this has some keys resolved ahead of any later command."""
         self.places: Collection[bytes] = ()
         """The prefixes of its keys, where the keys are too many to sort."""
         self.spans: KeySpans | None = None
-        """Where its unresolved intents lie, if `intents` does not list them."""
+        """The spans in which the unresolved intents lie, if `intents` does not list them."""
         self._sorted = ordered
         self._waiters: list[Callable[[], None]] = []
 
@@ -104,18 +86,18 @@ class PendingCommit:
         return self.phase is Phase.ENDING or self.phase is Phase.COMMITTED
 
     def prepare(self, anchor: bytes) -> None:
-        """It has intents from now on, which name the anchor."""
+        """Note that the commit's writes become intents, which name the anchor."""
         assert self.phase is Phase.PREWRITTEN, "it is prepared once"
         self.phase, self.anchor = Phase.PREPARED, anchor
 
     def end(self) -> bool:
-        """Its verdict is known. Returns whether it has intents to resolve."""
+        """Note that the verdict is known. Return whether the commit has intents to resolve."""
         assert not self.ending, "it ends once"
         before, self.phase = self.phase, Phase.ENDING
         return before is Phase.PREPARED
 
     def show(self) -> None:
-        """Its intents are the newest versions from now on."""
+        """Let readers take the commit's intents as the newest versions."""
         assert self.phase is Phase.ENDING, "the verdict comes first"
         self.phase = Phase.COMMITTED
 
@@ -141,7 +123,7 @@ class PendingCommit:
         return keys[bisect_left(keys, start) : bisect_left(keys, end)]
 
     def narrowed(self, start: bytes, end: bytes, count: int, *, reverse: bool) -> tuple[bytes, bytes]:
-        """The first part of [start, end), or the last, that has at most so many of the listed keys."""
+        """Return the first part of [start, end), or the last if `reverse`, that has at most `count` listed keys."""
         edge = None if self.spans is None else self.spans.first_in(start, end)
         if edge is not None and edge > start:  # a scan must not step over the intents that are gone
             return (edge, end) if reverse else (start, edge)
@@ -159,8 +141,8 @@ class PendingCommit:
             self._sorted = sorted(self.keys)
         return self._sorted
 
-    def when_settled(self, callback: Callable[[], None]) -> None:
-        """Call back once, when the pending commit becomes committed or goes."""
+    def when_decided(self, callback: Callable[[], None]) -> None:
+        """Have `callback` called once, when the commit's values can be read or the pending commit is removed."""
         self._waiters.append(callback)
 
     @property
@@ -168,8 +150,8 @@ class PendingCommit:
         """Whether somebody waits for it."""
         return bool(self._waiters)
 
-    def settle(self) -> None:
-        """Call whoever waits."""
+    def wake_waiters(self) -> None:
+        """Call the callbacks that `when_decided` has got."""
         waiters = self._waiters
         if waiters:
             self._waiters = []
@@ -180,10 +162,8 @@ class PendingCommit:
 class Pending:
     """The pending commits of one shard's leader, by key."""
 
-    __slots__ = ("_writer_of", "by_key", "commits", "with_spans")
-
     def __init__(self, writer_of: Callable[[bytes], TxnId | None]) -> None:
-        """`writer_of` tells whose intent a key has. Its DamageError passes through every question for a key."""
+        """`writer_of` returns the transaction that has an intent on a key. Any lookup may raise its DamageError."""
         self._writer_of = writer_of
         self.with_spans: list[PendingCommit] = []
         self.by_key: KeyTable[PendingCommit] = KeyTable()
@@ -204,10 +184,10 @@ class Pending:
         return any(self.on(key) is not None for key in keys) if self.with_spans else self.by_key.has_any(keys)
 
     def add(self, commit: PendingCommit) -> bool:
-        """Set the pending commit on all of its keys, or on none of them if one's outcome is still open.
+        """Set a pending commit on all of its keys. If another one on any key is undecided, set none and return False.
 
-        A committed pending commit does not stand in the way: its resolution there is before anything proposed from now
-        on in the shard's log, and it stays below the new one for readers of that time.
+        A committed one is not in the way. Its resolution comes before any later command in the log, and it stays below
+        the new one for readers at earlier timestamps.
         """
         self.open(commit)
         if self.extend(commit, commit.keys):
@@ -216,9 +196,9 @@ class Pending:
         return False
 
     def open(self, commit: PendingCommit) -> None:
-        """Begin to set a pending commit of many keys, which `extend` does part by part.
+        """Register a pending commit of many keys, on which `extend` then sets it part by part.
 
-        Scans heed all of them from now on.
+        Scans already wait for all of its keys.
         """
         assert commit.txn not in self.commits, "one pending commit a transaction and shard"
         self.commits[commit.txn] = commit
@@ -226,9 +206,9 @@ class Pending:
             self.with_spans.append(commit)
 
     def extend(self, commit: PendingCommit, keys: Collection[bytes]) -> bool:
-        """Set the pending commit on these keys of its own, or on none of them: false where `add` would be.
+        """Set a pending commit on some of its keys. If another one on any is undecided, set none and return False.
 
-        False too when the leadership was lost since `open`. What was set of it is for `remove`.
+        The result is also False if the tenure has ended since `open`. After False, `remove` clears the earlier parts.
         """
         if self.commits.get(commit.txn) is not commit:
             return False
@@ -252,24 +232,24 @@ class Pending:
         return True
 
     def widen(self, commit: PendingCommit, keys: list[bytes]) -> None:
-        """Set it on further keys, on which no other one is open."""
+        """Add further keys to a pending commit. No other undecided commit may have them."""
         commit.keys = commit.intents = commit._sorted = sorted([*commit.keys, *keys])
         self.extend(commit, keys)
 
     def remove(self, commit: PendingCommit) -> None:
-        """Take the pending commit off: the engine holds its outcome, and that of those below it."""
+        """Remove a pending commit, once the engine holds its outcome and that of those below it."""
         if self.commits.get(commit.txn) is not commit:
             return
         self.release(commit, commit.keys)
         self.close(commit)
 
     def close(self, commit: PendingCommit) -> None:
-        """The end of a pending commit that is off all of its keys."""
+        """Remove a pending commit that was released from all of its keys, and wake its waiters."""
         if self.commits.get(commit.txn) is commit:
             del self.commits[commit.txn]
             if commit.spans is not None:
                 self.with_spans.remove(commit)
-            commit.settle()
+            commit.wake_waiters()
 
     def release(self, commit: PendingCommit, keys: Collection[bytes]) -> None:
         """Take the commit off these keys, whose outcome the engine holds; when it is off all of them, `close` it.
@@ -300,13 +280,13 @@ class Pending:
                 above = under if under is not commit else None
 
     def clear(self) -> None:
-        """Forget everything: leadership was lost. Whoever waits asks again."""
+        """Remove all pending commits, because the tenure is over. Their waiters are woken, and ask again."""
         commits = list(self.commits.values())
         self.commits.clear()
         self.by_key.clear()
         self.with_spans.clear()
         for commit in commits:
-            commit.settle()
+            commit.wake_waiters()
 
     def visible(self, key: bytes, timestamp: Timestamp) -> PendingCommit | None:
         """The newest pending commit that a reader of `key` at `timestamp` must heed (rule R2)."""

@@ -31,9 +31,10 @@ class Wait:
         may_overtake: Callable[[], bool] | None = None,
         overtake: Callable[[], None] | None = None,
     ) -> None:
-        """`kind` is PostgreSQL's name of the wait event. `blockers` takes `every` of `LockTable.blockers`.
+        """`kind` is PostgreSQL's name of the wait event. The argument of `blockers` is `LockTable.blockers`' `every`.
 
-        A wait that only other waiters block may offer to `overtake` them, which ends a deadlock without a victim.
+        A wait that is blocked only by other waiters may offer to `overtake` them, which ends a deadlock without a
+        victim.
         """
         self.txn = txn
         self.began_us = began_us
@@ -117,7 +118,7 @@ class LockWaits:
         return withdraw
 
     def lose(self, table: LockTable, error: DatabaseError) -> None:
-        """A lock table is given up: everyone who waits in it fails with the error."""
+        """Fail all waits in a lock table that is being given up."""
         lost = [wait for wait in self.numbered.values() if wait.table is table]
         for wait in lost:  # an ended wait stays in the table's queue, so that nobody behind it is granted the lock
             self.end(wait)
@@ -135,7 +136,7 @@ class LockWaits:
             self.resolve(choose_victim(cycle), [edge.waiter for edge in cycle])
 
     def end(self, wait: Wait) -> bool:
-        """Remove a wait; False if that was done before."""
+        """Remove a wait. Return False if it was removed before."""
         if self.numbered.pop(wait.number, None) is None:
             return False
         own = self._waits[wait.txn]
@@ -169,7 +170,7 @@ class LockWaits:
 
     @contextmanager
     def elsewhere(self, txn: TxnId) -> Iterator[None]:
-        """Meanwhile a search for deadlocks looks for the transaction's waits in every process."""
+        """Within this block, a search for deadlocks looks for the transaction's waits in every process."""
         self.away[txn] = self.away.get(txn, 0) + 1
         try:
             yield

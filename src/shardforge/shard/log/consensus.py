@@ -1,9 +1,9 @@
-"""A replica's Raft node over its log: what is durable goes in, what is to be done comes out.
+"""Makes a replica's Raft node from its stored log and state.
 
-`LogReader` is the core's view of the log (`raft.log_storage`). An entry's kind is the first byte of its
-data in the log. Entries that are written and not yet applied are kept in memory, so that a replica which
-keeps up never reads its log.
-PURE, but for what reading the log costs.
+`LogReader` is the core's view of the log (`raft.log_storage`). An entry's kind is the first byte of its data in the
+log. Entries that are written and not yet applied are kept in memory, so a replica that keeps up never reads its log.
+
+PURE, apart from reading the log.
 """
 
 from __future__ import annotations
@@ -29,8 +29,10 @@ _encoder = msgspec.msgpack.Encoder()
 _conf_decoder = msgspec.msgpack.Decoder(ConfState)
 
 FIRST = 1
-"""The log of a group's first voters begins after this index: a newcomer cannot replay it, and gets the membership with
-a snapshot."""
+"""The log of a new group begins after this index.
+
+So a replica that joins later can never catch up from the log alone. It gets a snapshot, which has the membership.
+"""
 
 
 def encode_membership(members: ConfState) -> bytes:
@@ -39,15 +41,16 @@ def encode_membership(members: ConfState) -> bytes:
 
 
 def membership_of(reader: Reader) -> ConfState:
-    """The membership that a replica's engine holds; nobody in a newcomer's."""
+    """Return the membership that an engine holds. It is empty for a replica that has no state yet."""
     data = mvcc.membership(reader)
     return ConfState() if data is None else _conf_decoder.decode(data)
 
 
 def found(engine: Engine, log: ShardLog, voters: Sequence[NodeId]) -> Applied:
-    """The state that a replica continues from. One of a group's first voters begins at `FIRST`, by `voters`.
+    """Return the applied state from which a replica continues.
 
-    Raises: DamageError when engine and log do not fit each other.
+    If the engine is empty and there are `voters`, they found the group: the state is written, and begins at `FIRST`.
+    Raises DamageError if the engine and the log do not fit each other.
     """
     state = applied_of(engine)
     if not state.index and voters and log.base_index in (0, FIRST):
@@ -74,17 +77,20 @@ _KIND = {kind: bytes((kind,)) for kind in EntryKind}
 
 
 STRETCH = 3
-"""Elections begin this many times later than leases end: a loop may be busy with one long step (a commit of a hundred
-thousand rows), and an election costs every session."""
+"""An election timeout lasts this many times as long as a lease.
+
+An event loop may be busy with one long step, such as a commit of a hundred thousand rows, and a needless election would
+disturb every session.
+"""
 LARGE_BYTES = 1 << 20
 TOLD_EVERY_US = 50_000
 """How late other members hear that an entry is committed, unless somebody is about to read it there."""
 INFLIGHT_BYTES_MAX = 4 << 20
-"""Entries on the way to one follower: heartbeats share the connection, and must not wait behind much."""
+"""The limit for entries on their way to one follower. Heartbeats share the connection, and must not wait long."""
 
 
 class Timing(NamedTuple):
-    """Raft's clockwork: how long a tick is, and what happens after how many."""
+    """The length of a tick, and the number of ticks until an election and between heartbeats."""
 
     tick_ms: int
     election_ticks: int
@@ -92,7 +98,7 @@ class Timing(NamedTuple):
 
     @property
     def election_timeout_us(self) -> int:
-        """How long a follower that heard the leader helps nobody else, on which the lease rests."""
+        """For how long a follower refuses votes after it has heard its leader. The leader's lease rests on this."""
         return self.tick_ms * self.election_ticks * 1000 // STRETCH
 
     def longer_us(self, round_trip_ms: float) -> int:
@@ -107,7 +113,7 @@ class Timing(NamedTuple):
 
     @classmethod
     def of(cls, election_ms: int, heartbeat_ms: int) -> Timing:
-        """Ticks of half a heartbeat, so that a late one costs little."""
+        """Make the timing for the given settings. A tick is half a heartbeat, so that a late one costs little."""
         tick = max(1, heartbeat_ms // 2)
         heartbeat = max(1, round(heartbeat_ms / tick))
         return cls(tick, STRETCH * max(heartbeat, -(-election_ms // tick)), heartbeat)
@@ -116,21 +122,19 @@ class Timing(NamedTuple):
 class LogReader:
     """`raft.LogStorage` over a shard's log, with the entries still to be applied in memory."""
 
-    __slots__ = ("_log", "_pin", "_recent", "_state", "_unreadable", "members")
-
     def __init__(self, log: ShardLog, members: ConfState, state: Applied, pin: Callable[[], bytes | None]) -> None:
-        """`pin` keeps the engine's state for a follower and names it; None while the engine is between entries."""
+        """`pin` keeps the engine's state for a follower and returns its name, or None while an entry is written."""
         self._log = log
         self._state = state
         self._pin = pin
         self._recent: dict[int, Entry] = {}
         self._unreadable = 0
-        """An applied entry that the disk does not give back: whoever needs it is sent the state instead."""
+        """The index of an applied entry that cannot be read. A member that needs it is sent a snapshot instead."""
         self.members = members
         """The membership at the last applied entry."""
 
     def append(self, entries: Sequence[Entry]) -> int:
-        """Hand entries to the log, to be written by its next sync; the bytes of their data."""
+        """Hand entries to the log, whose next sync writes them. Return their size."""
         recent = self._recent
         size = 0
         written: list[tuple[int, int, bytes]] = []
@@ -147,13 +151,13 @@ class LogReader:
         return size
 
     def applied(self, state: Applied, first: int = 0) -> None:
-        """An entry is applied, or all from the first one on: they will not be asked for here any more."""
+        """Drop the applied entry from memory, and with `first` also the earlier ones from that index on."""
         self._state = state
         for index in range(first or state.index, state.index + 1):
             self._recent.pop(index, None)
 
     def restored(self, snapshot: Snapshot) -> None:
-        """A snapshot took the place of log and state."""
+        """Note that a snapshot has replaced the log and the state."""
         self._state = Applied(snapshot.index, snapshot.term)
         self.members = snapshot.conf_state
         self._recent.clear()
@@ -163,7 +167,7 @@ class LogReader:
         hard = self._log.hard_state
         # What is applied was committed, also where the commit index was not written down in time.
         state = self._state
-        # A write has it before the entries: after a power cut, those may be lost that it speaks of.
+        # The commit index is written before the entries, so a power cut may have lost entries that it covers.
         commit = min(max(hard.commit, state.index), self._log.last_index)
         known = HardState(max(hard.term, state.term), hard.vote, commit)
         return known, self.members
@@ -198,7 +202,7 @@ class LogReader:
         return [Entry(index, term, data[1:], EntryKind(data[0])) for index, term, data in found]
 
     def snapshot(self) -> Snapshot | None:
-        """The applied state, pinned for a follower that lags behind. None: Raft is to ask again."""
+        """Pin the applied state for a follower that lags behind. After None, the core asks again later."""
         state = self._state
         pinned = self._pin()
         return None if pinned is None else Snapshot(state.index, state.term, self.members, pinned)
@@ -224,7 +228,7 @@ def make_node(
     *,
     is_new: bool,
 ) -> RawNode:
-    """The voter that continues from what `reader` holds. One that `is_new` has never promised anything."""
+    """Make the Raft node that continues from what `reader` holds. If it `is_new`, it has never promised anything."""
     return RawNode(
         Config(
             node_id=node,

@@ -18,7 +18,7 @@ Entry = tuple[int, int, bytes]
 
 
 class ShardLog(Protocol):
-    """Changes cost no I/O until `try_write`, or `sync` on a thread; the others may be called meanwhile."""
+    """A shard's log. Changes stay in memory until `try_write` or `sync`, and may go on while a thread syncs."""
 
     damage: DamageError | None
     """The first damage that a reader met."""
@@ -49,7 +49,7 @@ class ShardLog(Protocol):
         ...
 
     def take_room(self, size: int) -> None:
-        """Have at least so much `room`. Blocks; not beside a sync. Raises NoSpaceError."""
+        """Allocate `size` bytes of `room`. This blocks, and must not run beside a sync. Raises NoSpaceError."""
         ...
 
     def term(self, index: int) -> int | None:
@@ -77,7 +77,7 @@ class ShardLog(Protocol):
         ...
 
     def try_write(self) -> int | None:
-        """Write the changes if that is quick; the file that is to be synced then. None: `sync` has to do it."""
+        """Write the changes if that is quick, and return the file to sync. After None, `sync` has to write them."""
         ...
 
     def synced(self, error: OSError | None) -> None:
@@ -192,7 +192,7 @@ class MemoryLog:
         return None
 
     def synced(self, error: OSError | None) -> None:
-        """Nobody calls this."""
+        """Do nothing. This is never called, because `try_write` returns no file."""
         raise AssertionError("memory has no file to sync")
 
     def sync(self) -> int:

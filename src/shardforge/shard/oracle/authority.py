@@ -75,7 +75,7 @@ class Authority:
         self.state: ControllerState | None = None
         self.full = ""
         self.lacks_space = False
-        """The controller's loop sets both; see `Horizon`."""
+        """Which disks are full, and whether one is nearly full. The controller's loop sets both for the horizon."""
         self.excluded: Collection[NodeId] = frozenset()
         """The nodes whose processes may neither join nor renew their leases, because of cut links."""
         self.cut_off: Collection[NodeId] = frozenset()
@@ -139,7 +139,7 @@ class Authority:
     # ---- time ------------------------------------------------------------------------------------
 
     def set_time(self, state: ControllerState, base_us: int, *, borrowed: bool) -> None:
-        """Clocks have been compared; see `ClusterTime.set`."""
+        """Set the cluster's time to the result of a comparison of the nodes' clocks."""
         time, timestamps = state.time, state.timestamps
         jumps = time.base_us is None or abs(base_us - time.base_us) > JUMP_US
         reached = timestamps.position(time.steady_us())

@@ -26,18 +26,18 @@ from shardforge.shard.replica.machine import StateMachine
 
 AGAIN_SECONDS: Final = 1.0
 REST: Final = 4
-"""A compaction that found no room, or that a count asked for, is followed by a pause so many times as long."""
+"""After a compaction, the next one that can wait does so for this many times the first one's duration."""
 WORTHWHILE_BYTES: Final = 8 << 20
 """Files that are smaller together are compacted only where the disk lacks space."""
 WORTHWHILE_IDLE_BYTES: Final = 256 << 10
-"""The same for a shard that is idle after versions were collected. Hundreds of small shards add up."""
+"""The lower limit for a shard that is idle after versions were collected. Hundreds of small shards add up."""
 MANY_KEYS: Final = 10_000
-"""A scan takes milliseconds to step over so many removed keys."""
+"""A scan takes milliseconds to step over this many removed keys."""
 BYTES_A_KEY: Final = 4096
-"""An idle shard may rewrite so much for each removed key. So compactions cost no more than a multiple of the writes."""
+"""An idle shard may rewrite this many bytes for each removed key, so compactions cost a multiple of the writes."""
 _VERSIONS: Final = b"v"
 _INTENTS: Final = b"i"
-"""Two of `mvcc.KINDS`."""
+"""The first bytes of the engine's keys of versions and of intents, as in `mvcc.KINDS`."""
 
 
 class Compactor:
@@ -68,7 +68,7 @@ class Compactor:
 
     @property
     def busy(self) -> bool:
-        """Whether the engine holds more than it will soon."""
+        """Whether a compaction is under way, so that the engine's size is about to fall."""
         return self._task is not None and not self._task.done()
 
     @property

@@ -34,17 +34,15 @@ class ReplicaOptions(NamedTuple):
     """The cache size of all replicas of a node together."""
     timing: Timing = Timing(25, 18, 2)
     piece_bytes: int = PIECE_BYTES
-    """About how much of a snapshot is sent at a time."""
+    """The approximate size of the pieces in which a snapshot is sent."""
     snapshot_rate: float = 64 * 1024 * 1024
-    """Bytes a second that a node takes of snapshots, of all replicas together."""
+    """The bytes of snapshots that a node fetches in a second, for all its replicas together."""
     scrub_rate: float = 0
-    """Bytes a second that are read to find damage; 0: everything once a week."""
+    """The bytes that are read in a second to find damage. With 0, everything is read once a week."""
 
 
 class LogCounters:
     """The counters of the node's logs."""
-
-    __slots__ = ("appends", "bytes", "entries", "longest_sync_ns", "merges", "splits", "sync_ns", "syncs")
 
     def __init__(self) -> None:
         self.appends = 0
@@ -55,7 +53,7 @@ class LogCounters:
         self.syncs = 0
         self.sync_ns = 0
         self.longest_sync_ns = 0
-        """Of those that have ended since it was last taken, and beyond the time for its bytes."""
+        """By how much the slowest sync was overdue, since `Host.take_longest_sync_ns` was last called."""
 
 
 class ReplicaContext(NamedTuple):
@@ -71,15 +69,20 @@ class ReplicaContext(NamedTuple):
     randomness: random.Random
     on_failure: Callable[[Replica, Exception], None]
     on_change: Callable[[Replica], None]
-    """Called when a replica begins or ceases to serve, or learns of another leader or other members."""
+    """This is called when a replica begins or ceases to serve, or learns of another leader or other members."""
     on_split: Callable[[Replica, ShardDescriptor, Forked | None, int | None], None]
-    """Called between two entries, when a replica has been split: the child, its files if they are new, and since when
-    it leads, by the monotonic clock, if it does from the beginning."""
+    """This is called between two entries, when a replica has been split.
+
+    It gets the parent, the child's descriptor, and the child's files if they are new. If the child leads from its
+    beginning, the last argument is the time of the split by the monotonic clock.
+    """
     on_merge: Callable[[Replica], None]
-    """Called between two entries, when another shard became a part of a replica's."""
+    """This is called between two entries, when a replica's shard has absorbed another one."""
     keeps_logs: Callable[[], bool]
-    """Whether a shard that came out of a split here may not be on a majority yet: those that are to make it out of
-    their copies of the parent need its log."""
+    """Returns whether logs must not be cut, because the child of a split may not be on a majority yet.
+
+    The other nodes make the child by applying the split from the parent's log.
+    """
     disk: NodeSpace
     cache_memory: CacheMemory
     """The memory that the replicas' caches share."""

@@ -1,7 +1,9 @@
-"""When a replica's engine is made durable, and how much of its log is kept behind that.
+"""Decides when a replica's engine is flushed, and how much of its log is kept behind the flush.
 
-Answers wait for the log's syncs only. A flush of the engine lets the next start replay less, and the log be cut.
-Invariant: the log is cut only behind what the engine has durable, and by the pump, because it has one user at a time.
+A commit waits only for the sync of the log. A flush of the engine shortens the next start's replay, and lets the log be
+cut.
+
+Invariant: the log is cut only behind what the engine has on disk. The pump does it, as the log has one user at a time.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from shardforge.storage.space import file_size
 CLEARED_BYTES = 1 << 20
 """A flush is due this many logged bytes after a span was emptied. Until then, key lookups cost more."""
 LOG_FLUSHES = 4
-"""A log is cut when it holds the bytes of so many flushes."""
+"""A log is cut when it holds the bytes of this many flushes."""
 AGAIN_NS = 1_000_000_000
 """How long after a flush that found no room another one begins."""
 
@@ -41,7 +43,7 @@ class Flusher:
         cut: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        """`spare_log`: whether some log is kept for others; `cut` is called when `take_cut` has something to say."""
+        """`spare_log` says whether to keep some log for other members. `cut` is called when a cut is due."""
         self._machine = machine
         self._options = context.options
         self._blocking = context.blocking
@@ -63,11 +65,11 @@ class Flusher:
         self._bytes += size
 
     def installed(self) -> None:
-        """The engine was replaced by another, durable as it is."""
+        """Note that the engine was replaced by one that has everything on disk."""
         self._flushed = self._machine.applied
 
     def begin_if_due(self) -> None:
-        """Flush behind the replica's work, if enough was done since the last time."""
+        """Begin a flush in the background, if enough was applied since the last one."""
         machine = self._machine
         due = (
             machine.applied - self._flushed >= self._options.flush_entries
@@ -78,9 +80,9 @@ class Flusher:
             self._task = asyncio.create_task(self.flush(), name=f"flush-{machine.id}")
 
     async def flush(self, *, shrink: bool = False) -> None:
-        """Make the engine durable up to what is applied now, and have the log cut behind that if it is long.
+        """Flush all that is applied, and have the log cut behind it if the log is long.
 
-        `shrink`: also if it is not, and keep nothing for others.
+        With `shrink`, a short log is cut too, and nothing is kept for other members.
         """
         machine = self._machine
         applied = machine.applied
@@ -112,13 +114,13 @@ class Flusher:
 
     @property
     def _flush_bytes(self) -> int:
-        """The engine is flushed after so many logged bytes, however few the entries."""
+        """The number of logged bytes after which the engine is flushed, however few the entries are."""
         return file_size(self._disk.space.total)
 
     async def _copy_catalog(self, since: int, *, shrink: bool) -> None:
-        """On a lone node, keep a copy of the catalog from which the log, once cut, goes on (`catalog_copy`).
+        """On a lone node, write a copy of the catalog from which the cut log can continue.
 
-        A full disk needs the space of the log more.
+        If the disk is full and the log is to shrink, the copy is left out, because the space matters more.
         """
         machine = self._machine
         if machine.id != META_SHARD or since <= FIRST or self._spare_log():
@@ -130,7 +132,10 @@ class Flusher:
                 raise
 
     def failed(self, error: OSError | DatabaseError) -> None:
-        """The log has all that the engine could not write. On a full disk it tries again by itself."""
+        """Act on a failed flush or compaction. Nothing is lost, because the log has all that was not written.
+
+        A full disk is tried again later, and damage is left to the repair. Any other error stops the replica.
+        """
         if lacks_room(error):
             self._not_before_ns = self._clock.monotonic_ns() + AGAIN_NS
         elif isinstance(error, DamageError | EngineClosedError):
@@ -141,7 +146,7 @@ class Flusher:
             self._stop(EngineError(f"could not write data: {error.strerror}"))
 
     def take_cut(self) -> int:
-        """Up to where the log is to be cut now; 0: not at all."""
+        """Return the index up to which the log is to be cut now, or 0 if no cut is due."""
         cut_to, self._cut_to = self._cut_to, 0
         return cut_to
 

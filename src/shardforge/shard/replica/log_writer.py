@@ -26,13 +26,13 @@ class LogWriter:
         self._with = context
         self._size = self._began_ns = 0
         self._due_ns = 0
-        """When a sound disk would have ended the sync that is under way; 0 while there is none."""
+        """When a sound disk would have ended the running sync, or 0 while none is running."""
         self._written: int | None = None
         self.error: OSError | None = None
-        """How the sync of the written file has failed."""
+        """The error of the written file's sync, which `finish` takes."""
 
     def append(self, ready: Ready) -> int:
-        """Hand entries, term and vote to the log; the bytes of the entries."""
+        """Hand the entries, the term and the vote to the log. Return the size of the entries."""
         hard, counters = ready.hard_state, self._with.counters
         if hard is not None:
             self._log.set_hard_state(hard.term, hard.vote, hard.commit)
@@ -68,7 +68,7 @@ class LogWriter:
         counters.longest_sync_ns, self._due_ns = max(counters.longest_sync_ns, self.overdue_ns(now_ns)), 0
 
     def try_write(self) -> int | None:
-        """Write at once if that is quick; the file that is to be synced."""
+        """Write at once if that is quick, and return the file to sync. After None, the caller awaits `sync`."""
         self._written = self._log.try_write()
         if self._written is not None:
             self._due_ns = self._began_ns + self._size * NS_A_BYTE

@@ -269,8 +269,7 @@ class StateMachine:
 
     def pin_state(self) -> bytes:
         """Keep the present state for another node, and return the number by which that node pulls it."""
-        now = self._clock.monotonic_ns() / 1e9
-        return str(self.pins.pin(self.engine, now)).encode()
+        return str(self.pins.pin(self.engine, self._clock.monotonic_ns() / 1e9)).encode()
 
     def pin_applied_state(self) -> bytes | None:
         """Pin the state as of `applied`. Return None while a thread writes an entry, as the engine may be ahead."""

@@ -16,18 +16,21 @@ FULL_SHARE: Final = 0.85
 FREE_SHARE: Final = 0.75
 VAIN_WAITS_MAX: Final = 4
 UNPACED_NS: Final = 100_000_000
-"""If that many waits in a row gather the same number, each turn has all writers. Then there is no gap for so long."""
+"""After `VAIN_WAITS_MAX` gaps in a row have gathered the same number of commands, there is no gap for this long.
+
+Each turn then had all writers, so the gap gained nothing.
+"""
 FEW: Final = 4
-"""A shard has few commits if the largest entry of its turn has more than so many times their bytes."""
+"""A shard has few commits if the largest entry of its turn is larger than its own by this factor."""
 
 
 def is_late(gap_ns: int, since_turn_ns: int) -> bool:
-    """Whether a much shorter gap would have missed a command that came so long after the last turn."""
+    """Return whether a much shorter gap would have missed a command that came `since_turn_ns` after a turn."""
     return since_turn_ns * 2 >= gap_ns
 
 
 def next_gap_ns(gap_ns: int, passed_ns: int, busy_share: float, *, late_company: bool) -> int:
-    """The gap after one or more ticks. `late_company`: a late command has joined others in them."""
+    """Return the gap after `passed_ns`. `late_company` says that a late command has joined others in that time."""
     if busy_share < FREE_SHARE or not late_company:
         return max(0, gap_ns - passed_ns // TICK_NS * STEP_NS)
     return min(GAP_NS_MAX, gap_ns + STEP_NS) if busy_share > FULL_SHARE else gap_ns

@@ -1,6 +1,7 @@
-"""One pass over the replicas of a node that have work, and one hand-over for all their syncs.
+"""In a pass, all replicas of a node that have work take their steps, and their syncs go to the threads together.
 
-The syncs run side by side, and their replicas go on together, so that their answers share frames too.
+The syncs run side by side, and their replicas go on together afterwards, so that their answers share frames too.
+
 Invariant: a pass begins only from the event loop, never amid other work.
 """
 
@@ -35,7 +36,7 @@ class Passes:
         self._unsynced[descriptor] = replica
 
     def run(self) -> None:
-        """Make a pass."""
+        """Let each woken replica take its steps, and then begin the syncs that they have asked for."""
         woken, self._woken = self._woken, {}
         for replica in woken:
             try:

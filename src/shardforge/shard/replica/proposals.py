@@ -23,7 +23,7 @@ class Proposal:
         self.command = command
         self.done = done
         self.stored = stored
-        """Called when the entry is durable in the leader's own log, before a majority has it; may never be called."""
+        """This is called when the leader has the entry on disk before a majority does. It may never be called."""
 
 
 class Proposed:
@@ -36,8 +36,6 @@ class Proposed:
 
 class Proposals:
     """The proposals that are queued, deferred, or in the log and not applied."""
-
-    __slots__ = ("_deferred", "_logged", "queued")
 
     def __init__(self) -> None:
         self.queued: list[Proposal] = []
@@ -55,14 +53,14 @@ class Proposals:
         self._deferred.append(proposal)
 
     def undefer(self) -> bool:
-        """Queue what was deferred; whether there was any."""
+        """Queue the deferred proposals. Return whether there were any."""
         found = bool(self._deferred)
         self.queued += self._deferred
         self._deferred.clear()
         return found
 
     def next(self) -> tuple[list[Proposal], int]:
-        """The proposals of the next entry, and its size: everything queued, up to a size, and a Split alone."""
+        """Return the proposals of the next entry, and their size. The size is limited, and a split stands alone."""
         queued = self.queued
         size = 0
         for count, proposal in enumerate(queued):
@@ -74,7 +72,7 @@ class Proposals:
         return queued[:], size
 
     def refuse(self, refuses: Callable[[Command], bool]) -> bool:
-        """Refuse some of the queued commands for want of room; whether there were any."""
+        """Refuse the queued commands that `refuses` picks, for want of room. Return whether there were any."""
         queued, self.queued = self.queued, []
         refused: list[Proposal] = []
         for proposal in queued:
@@ -84,7 +82,7 @@ class Proposals:
         return bool(refused)
 
     def take(self, proposals: list[Proposal]) -> bool:
-        """Let what `next` gave go into an entry. False: it was lost meanwhile."""
+        """Remove the proposals that `next` has returned from the queue. Return False if they were refused meanwhile."""
         if not self.queued or self.queued[0] is not proposals[0]:
             return False
         del self.queued[: len(proposals)]
@@ -97,11 +95,11 @@ class Proposals:
         return taken
 
     def logged(self, index: int, proposed: Proposed) -> None:
-        """The proposals are in the log at an index."""
+        """Note that the proposals have become the entry at an index."""
         self._logged[index] = proposed
 
     def stored(self, index: int, term: int) -> None:
-        """The leader of a term has its entry at an index durable in its own log."""
+        """Tell the proposers that their leader has the entry at an index on its own disk."""
         proposed = self._logged.get(index)
         if proposed is not None and proposed.term == term:
             for proposal in proposed.proposals:
@@ -120,7 +118,7 @@ class Proposals:
         return decode(entry.data) if entry.data and entry.kind is EntryKind.NORMAL else []
 
     def applied(self, index: int, term: int, outcomes: Sequence[Outcome]) -> None:
-        """Tell those whose entry was to be at an index that an entry is applied there."""
+        """Tell the proposers of the entry at an index their outcomes, now that an entry of `term` is applied there."""
         proposed = self._logged.pop(index, None)
         if proposed is not None:
             for position, proposal in enumerate(proposed.proposals):
@@ -128,7 +126,7 @@ class Proposals:
                 proposal.done(outcomes[position] if proposed.term == term else Outcome.REFUSED)
 
     def lose(self, *, queued: bool) -> None:
-        """Give up the logged proposals, whose outcomes nobody here will learn; with `queued`, the queued ones too."""
+        """Tell the proposers of all logged commands that the outcome is unknown. With `queued`, tell all others too."""
         lost = [proposal for proposed in self._logged.values() for proposal in proposed.proposals]
         self._logged.clear()
         if queued:

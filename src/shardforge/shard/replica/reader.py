@@ -23,12 +23,12 @@ from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 
 class LargeRowError(Exception):
-    """The row takes long to read, which `read_slowly` does."""
+    """A row is too large to be read at once. The caller uses `read_slowly` instead."""
 
     def __init__(self, timestamp: int) -> None:
         super().__init__(timestamp)
         self.timestamp = timestamp
-        """The row's."""
+        """The timestamp of the row's newest version."""
 
 
 async def _version_at(view: Snapshot, key: bytes, timestamp: int) -> mvcc.Version | None:
@@ -42,7 +42,7 @@ def _writer_of(engine: Engine, key: bytes) -> TxnId | None:
 
 
 def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
-    """The keys in order, those of one place together."""
+    """Sort the keys, and group those of the same bucket, table and index."""
     runs: dict[bytes, list[bytes]] = {}
     for key in sorted(keys):
         runs.setdefault(key[:PLACE_BYTES], []).append(key)
@@ -50,7 +50,7 @@ def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
 
 
 def too_old() -> QueryError:
-    """72000: what a reader at its timestamp needs may have been removed."""
+    """Return the error 72000, for a reader whose versions may have been removed."""
     return QueryError(
         "snapshot too old",
         "72000",
@@ -60,7 +60,7 @@ def too_old() -> QueryError:
 
 
 class ShardReader:
-    """One replica, for as long as it has this engine and this span."""
+    """Reads one replica, for as long as the replica keeps its present engine and span."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
@@ -81,7 +81,7 @@ class ShardReader:
         return self.replica.group.failure is None and not machine.installing and self.engine.damage is None
 
     def newest(self, key: bytes) -> Entry:
-        """Timestamp and value of the newest applied version; (0, None) if there is none."""
+        """Return the timestamp and value of the newest applied version, or (0, None). Raises LargeRowError."""
         cache = self._cache
         entry = cache.get(key)
         if entry is None:
@@ -93,7 +93,7 @@ class ShardReader:
         return entry
 
     async def read_slowly(self, key: bytes, timestamp: int) -> Entry:
-        """The version that a reader at `timestamp` sees, of a row that takes long to read; as of this call."""
+        """Read a large row at a timestamp, while other tasks run. Commits after this call's beginning are not seen."""
         cache, view = self._cache, self.engine.snapshot()
         as_of = cache.writes
         found = await preemptible(_version_at(view, key, timestamp))
@@ -110,7 +110,7 @@ class ShardReader:
             return row.timestamp
 
     def fetch(self, keys: Iterable[bytes]) -> None:
-        """Have the newest versions of many keys at hand for `newest`, where that is cheaper than one by one."""
+        """Read the newest versions of many keys into the cache, in batches, so that `newest` finds them there."""
         cache, outline = self._cache, self._outline
         for run in _runs([key for key in keys if cache.get(key) is None]):
             versions = mvcc.newest_of_run(outline, run)
@@ -122,9 +122,9 @@ class ShardReader:
                     cache.fill(key, (found.timestamp, found.value), cache.writes)
 
     def deletions(self, keys: Sequence[bytes]) -> dict[bytes, int] | None:
-        """When the rows of keys for new ones were deleted, as far as they had any.
+        """Check that keys are free for new rows. Return when each key that once had a row lost it.
 
-        None: a key has a row or a commit under way, or that cannot be told at once.
+        Return None if one of the keys has a row or a pending commit.
         """
         cache, outline = self._cache, self._outline
         if self.pending.has_any(keys):
@@ -159,7 +159,7 @@ class ShardReader:
         return [(key, value) for key, _, value in mvcc.scan(self.machine.engine, start, end, INFINITY)]
 
     def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:
-        """The intents of a span in key order, or against it. It yields."""
+        """Yield the intents of a span, in key order or in reverse. Other tasks may run in between."""
         for key, data in mvcc.intents(Sparse(self.engine), start, end, reverse=reverse):
             intent = intent_at(self.engine, key) if is_stub(data) else decode_intent(data)
             if intent is not None:  # else it has just become a version
@@ -167,7 +167,10 @@ class ShardReader:
 
 
 def overlaid(rows: list[Pair], overlay: list[KeyValue], reached: bytes, reverse: bool) -> list[Pair]:
-    """The rows with what lies over them up to a bound, which is taken off the overlay. A None there hides a row."""
+    """Merge the rows with the overlay's writes up to the bound `reached`, and remove those writes from the overlay.
+
+    The overlay has its next write last. A write of None hides a row.
+    """
     merged: list[Pair] = []
     at = 0
     while overlay and (overlay[-1][0] >= reached if reverse else overlay[-1][0] < reached):

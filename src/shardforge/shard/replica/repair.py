@@ -36,9 +36,9 @@ from shardforge.storage.files import NoSpaceError
 SECONDS_MAX: Final = 5.0
 """If a repair takes longer, another replica takes this one's place. Readers of damaged data wait for twice as long."""
 FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
-"""The limit for one attempt, which may wait for an entry that never comes: the node was cut off meanwhile."""
+"""The time limit of one attempt. If the node was cut off, an attempt may wait for an entry that never comes."""
 LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
-"""How long a damaged log is kept for members that lack some of it: they can be sent all data."""
+"""How long a damaged log is kept for members that lack some of it. After that, they get a snapshot."""
 AGAIN_SECONDS: Final = 0.2
 REPLAYED_BYTES: Final = 1 << 20
 """This many bytes are replayed before the repair yields."""
@@ -74,18 +74,18 @@ class Repair:
         """When the damage was met that is being repaired."""
         self._task: asyncio.Task[None] | None = None
         self._leaps = False
-        """Whether the pump itself brings another state."""
+        """Whether the pump is installing another state itself, so that no fetch must begin."""
         self._staged: Engine | None = None
         """Another member's state, to be taken by the pump."""
         self._taken: asyncio.Future[Engine] | None = None
-        """The damaged engine, when that has happened."""
+        """This future gets the damaged engine, once the pump has replaced it."""
         self._older = 0
         """The newest entry of the segments that are to be removed."""
 
     # ---- when ------------------------------------------------------------------------------------
 
     def begin(self) -> bool:
-        """Begin to repair what is damaged, or go on; whether that may still succeed before readers have to give up."""
+        """Begin or continue the repair. Return whether it may still succeed before readers have to give up."""
         machine = self._machine
         if self._group.failure is not None or machine.files.damage is not None or not self._may_fetch():
             return False
@@ -109,11 +109,11 @@ class Repair:
 
     @property
     def needs_log(self) -> bool:
-        """Whether a state is on its way here from which the log is to go on."""
+        """Whether the log must not be cut, because a state is being fetched that will be brought up to date from it."""
         return self._task is not None
 
     async def work(self) -> None:
-        """Do what the pump alone may do."""
+        """Take the steps of the repair that must lie between two entries. The pump calls this."""
         if self._staged is not None:
             await self._take_engine(self._staged)
         if self._log.damage is not None:
@@ -124,7 +124,7 @@ class Repair:
     # ---- data ------------------------------------------------------------------------------------
 
     async def write(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do work of the pump that writes to the engine, and again if that has to be mended first."""
+        """Run a step of the pump that writes to the engine. After damage or a full disk, mend that and repeat it."""
         try:
             await work()
         except (DamageError, NoSpaceError, OSError) as error:
@@ -134,7 +134,7 @@ class Repair:
         await self.write_again(work, damaged)
 
     async def write_again(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
-        """Begin failed work again when there is room, or with an engine that is whole."""
+        """Repeat a failed step: with a sound engine if it met damage, or else once the disk has room."""
         if not damaged:
             await self._machine.room.found_for(partial(self.resume, work))
             return
@@ -193,7 +193,7 @@ class Repair:
             await waiter
 
     async def _take_engine(self, staged: Engine) -> None:
-        """Go on with a fetched state. The pump calls it: nothing is applied meanwhile."""
+        """Replace the damaged engine by a fetched one. The pump calls this, so nothing is applied meanwhile."""
         machine, taken = self._machine, self._taken
         assert taken is not None, "somebody has fetched it"
         self._staged = None
@@ -218,10 +218,10 @@ class Repair:
         self._machine.files.tell(f"{damage.message}. All data of the shard were copied from another node")
 
     async def leap(self) -> None:
-        """Go on with another member's state, though it has entries that are still to be applied here.
+        """Replace the engine by another member's state, even if that is ahead, and skip the entries in between.
 
-        The pump calls it when what it has to apply rests on damaged data: it cannot wait for `_fetch`.
-        Raises: DamageError when there is no such state, or when nobody can tell what became of those entries.
+        The pump calls this when the next entry needs damaged data, because `_fetch` would wait for that very entry.
+        Raises DamageError if no member has a state, or if the outcomes of the skipped entries cannot be told from it.
         """
         machine, blocking, damage = self._machine, self._with.blocking, self._machine.engine.damage
         await self.close()
@@ -286,11 +286,11 @@ class Repair:
             raise EngineError(f"could not write data: the disk was full ({error.message})", "53100") from error
 
     async def renew_engine(self) -> None:
-        """Have an engine again that takes writes: RocksDB takes none after it met damage, or a full disk.
+        """Open the engine again, because RocksDB takes no more writes after it has met damage or a full disk.
 
-        After damage the new one rewrites no files. It has from the log what the old one had only in memory.
-        Readers notice nothing.
-        Raises: DamageError when the log is damaged too, or what is missing includes a split.
+        What the old engine had only in memory is applied again from the log, and readers notice nothing. After damage,
+        the new engine rewrites no files. Raises DamageError if the log is damaged too, or if the missing entries
+        include a split.
         """
         machine, blocking = self._machine, self._with.blocking
         fresh = await blocking.run(partial(machine.files.renew, machine.engine))

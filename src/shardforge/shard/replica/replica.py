@@ -514,10 +514,9 @@ class Replica:
     def _begin_serving(self) -> None:
         """Begin to serve if an entry of the leader's own term is applied, and so everything before it (rule R6)."""
         term = self._node.term
-        if self.machine.log.term(self.machine.applied) != term:
-            return
-        self.led_term = term
-        self._changed()
+        if self.machine.log.term(self.machine.applied) == term:
+            self.led_term = term
+            self._changed()
 
     def _end_serving(self) -> None:
         """Stop serving as leader. Entries in the log get an unknown outcome, as the next leader may commit them."""

@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from shardforge.shard.replica.member import GroupMember
 
 IDLE_US: Final = 2_000_000
-"""A leader falls asleep so long after its last entry, or after it was woken."""
+"""A leader falls asleep this long after its last entry, or after it was woken."""
 WAKES_A_TICK: Final = 6
-"""So many followers of a lost node wake at a time. More elections at once would delay each other's votes."""
+"""The number of a lost node's followers that wake in one tick. More elections at once would delay each other."""
 PATIENCE: Final = 4 / 3
-"""A node counts as lost after so many election timeouts: the mean time until one of two ticking followers stands."""
+"""A node counts as lost after this many election timeouts, the mean time until one of two awake followers stands."""
 
 _NAMED: Final = msgspec.msgpack.Decoder(list[tuple[ShardId, int, int]])
 _REFUSED: Final = msgspec.msgpack.Decoder(list[ShardId])
@@ -46,9 +46,9 @@ class _Link:
         self.named = b""
         """The list of a beat that names exactly these groups; empty after a change."""
         self.beat_us = 0
-        """From when the usual promise counts. At the leader: when the newest beat that has an echo was sent."""
+        """When the followers' promise to refuse votes began. A leader notes when it sent the last answered beat."""
         self.longer_us = 0
-        """At the leader: by how much the promise of that echo is longer."""
+        """By how much the promise in that answer is longer than usual. Only a leader notes this."""
         self.silent_ticks = 0
         self.lost = False
         """Whether the followers suspect the leader's node."""
@@ -142,7 +142,7 @@ class Sleep:
                     link.members[member.id], link.named = member, b""
 
     def catch_up(self) -> None:
-        """Somebody needs a lease: send the round that was left out, if any."""
+        """Send the round of beats that was left out, if any, because somebody needs a lease."""
         if self._owes_beats:
             self._owes_beats = False
             self._send_beats(self._now_us())
@@ -212,7 +212,7 @@ class Sleep:
         return refused
 
     def lose(self, node: NodeId) -> None:
-        """The connection from a node has broken, as when its process has ended."""
+        """Suspect a node whose connection has just broken. Its process may have ended."""
         if node in self._leaders:
             self._leaders[node].lost = True
 
@@ -235,7 +235,7 @@ class Sleep:
                     member.rouse()
 
     def _waits_for_meta(self, link: _Link) -> bool:
-        """No new leader serves without a timestamp. So many elections give way to the meta shard's for a while."""
+        """Return whether these followers let the meta shard elect first. A new leader needs a timestamp to serve."""
         meta = self._find(META_SHARD)
         if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:
             return False
@@ -243,7 +243,7 @@ class Sleep:
 
 
 def _name_for(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:
-    """A member that lags gets the index 0, which it refuses. So its return wakes the leader."""
+    """Return a shard's item in a beat. A member that lags gets the index 0 and refuses it, which wakes the leader."""
     return leader.id, leader.term, leader.last_index if rules.is_caught_up(leader.raft, node) else 0
 
 

@@ -34,7 +34,7 @@ class SnapshotStager:
         self._stopped = False
 
     def begin(self, message: Message, snapshot: Snapshot, fetched: Callable[[Message], bool]) -> None:
-        """Fetch the state that a message announces; `fetched`, called when it is here, says whether it is taken."""
+        """Fetch the state that a message announces. Then `fetched` is called, and returns whether to keep the state."""
         if self._staged is not None or self._stopped:  # a replica that is being closed still takes messages
             return
         if self._task is not None:
@@ -42,7 +42,7 @@ class SnapshotStager:
         self._task = asyncio.create_task(self._run(message, snapshot, fetched, self._task), name=f"fetch-{self._shard}")
 
     def take(self, index: int) -> Engine:
-        """The state at an index, to be installed now."""
+        """Hand over the fetched engine, which has the state at an index, for its installation."""
         assert self._staged is not None, "the core was told of a snapshot only when it was here"
         staged_index, staged = self._staged
         assert staged_index == index, "another snapshot was fetched meanwhile"

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from shardforge.shard.replica.replica import Replica
 
 PATIENCE_NS: Final = 2_000_000
-"""Commands that keep coming put a turn off until it has been wanted for so long."""
+"""While commands keep coming a turn is put off, but for this long at most."""
 
 
 class Turns:
@@ -35,7 +35,7 @@ class Turns:
 
     def __init__(self, clock: Clock, make_entries: Callable[[], None]) -> None:
         self.on_turn: Callable[[], None] = lambda: None
-        """It is called when a turn begins, and may still queue commands for it."""
+        """This is called when a turn begins, and may still queue commands for it."""
         self.is_alone: Callable[[], bool] = lambda: False
         """Whether the process knows of no other."""
         self.gap_ns = 0
@@ -44,11 +44,11 @@ class Turns:
         self._clock = clock
         self._make_entries = make_entries
         self._replicas: dict[Replica, int] = {}
-        """Those with queued commands, and since when the first of these may have waited."""
+        """The replicas with queued commands, each with the time since which its first command may have waited."""
         self._wanted = self._open = self._late_company = False
         self._wanted_ns = self._turn_ns = self._tick_ns = self._vain_waits = 0
         self._commands = self._commands_before = 0
-        """How many have wanted the next turn, and the last one."""
+        """The number of commands that have asked for the next turn, and for the last one."""
         self._reading = (0, 0)
         """When the busy time was last read, and how much it was."""
 
@@ -62,13 +62,13 @@ class Turns:
             self._late_company = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
 
     def join(self, replica: Replica) -> None:
-        """A replica has queued a command."""
+        """Let a replica that has queued a command take part in the next turn."""
         self._replicas.setdefault(replica, self._turn_ns - self.gap_ns if self._open else self._turn_ns)
         if not self._open:
             self.want()
 
     def reopen(self) -> None:
-        """Let commands join the last turn, until `release`: their timestamps have come."""
+        """Open the last turn again until `release`, for the commits whose timestamps have just come."""
         self._open = True
 
     def release(self) -> None:
@@ -103,7 +103,7 @@ class Turns:
         is_costly, self._several_entries = self._several_entries or not self.is_alone(), False
         if (
             is_costly and self._late_company
-        ):  # else the share does not matter, and a lone client is spared the system calls
+        ):  # otherwise the share does not matter, and a lone client is spared the system calls
             before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
             share = (self._reading[1] - before[1]) / (now_ns - before[0])
         self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)

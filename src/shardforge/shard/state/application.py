@@ -75,11 +75,11 @@ REFUSED_KEPT = 100_000
 """The applied state names the refused ones among so many commands of Runs."""
 
 Prepared: TypeAlias = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
-"""Knows a transaction's intents in a shard without reading them, or nothing of it."""
+"""Returns the values of a transaction's intents in a shard if they are in memory, or else None."""
 
 
 def nothing_prepared(_: TxnId) -> None:
-    """Know of no transaction's intents."""
+    """Return None for every transaction. A replica that does not lead has no intents in memory."""
 
 
 def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
@@ -96,34 +96,6 @@ class Application:
     show yet.
     """
 
-    __slots__ = (
-        "_intents",
-        "_named",
-        "_prepared",
-        "_reader",
-        "_records",
-        "_term",
-        "_within",
-        "ahead",
-        "assembled",
-        "batch",
-        "cleared",
-        "divided",
-        "files",
-        "gc_threshold",
-        "has_pieces",
-        "ledger",
-        "merge_attempt",
-        "merged",
-        "number",
-        "promised",
-        "refused",
-        "removed",
-        "sealed",
-        "shard",
-        "versions",
-    )
-
     def __init__(
         self,
         reader: Engine,
@@ -134,17 +106,17 @@ class Application:
         *,
         sealed: bool = False,
     ) -> None:
-        """`prepared` may know a transaction's intents without reading them: they must be the same."""
+        """`prepared` saves reading intents from the engine. What it returns must equal what the engine holds."""
         self.shard = shard
         """The shard's descriptor as of this entry; None accepts any key."""
-        # Where the shard never had another span, no key is of another.
+        # A shard in its first epoch has always had this span, so no command can be meant for another shard.
         self._within = None if shard is None or shard.epoch == 1 else shard.span
         self.sealed = sealed
-        """Whether it is sealed, with this entry."""
+        """Whether the shard is sealed after this entry."""
         self.merged = False
-        """Whether this entry made another one a part of it."""
+        """Whether this entry has merged another shard into this one."""
         self.divided: list[Write] | None = None
-        """The writes that a Split of this entry adds to the batch; None: it is refused."""
+        """The writes that this entry's split adds to the batch. While this is None, a split is refused."""
         self._reader = reader
         self._prepared = prepared
         self._term = self._named = term
@@ -153,7 +125,7 @@ class Application:
         self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
         self.batch: list[Write] = []
         self.cleared: list[tuple[bytes, bytes]] = []
-        """Spans of the engine to be emptied before the batch is written; to do so again changes nothing."""
+        """The spans of the engine to empty before the batch is written. Emptying them again changes nothing."""
         self.files: list[Ingest] = []
         """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
@@ -161,18 +133,18 @@ class Application:
         self.ahead: list[Fragment] = []
         """The fragments that the engine may write ahead."""
         self.assembled: list[tuple[bytes, bytes]] = []
-        """Keys whose new value may be a stub in `versions`, each with the engine's key that was written ahead for."""
+        """The keys whose value in `versions` may be a stub, each with the engine's key that was written ahead."""
         self.gc_threshold = Timestamp(0)
         """The new value of `mvcc.gc_threshold`, if this entry changes it."""
         self.removed: list[Sequence[bytes]] = []
-        """Engine keys that it removes from files, each list of one kind."""
+        """The engine's keys that this entry removes, in lists of one kind each. They count towards a compaction."""
         self.promised = 0
-        """The change, in bytes, of what later entries are sure to write: the values of intents."""
+        """By how many bytes this entry changes the size of the intents' values, which will be written again."""
         self.ledger: Ledger | None = None
         """The new ledger, if this entry changes it."""
 
     def begin_entry(self, term: int) -> None:
-        """The commands from here on are of another entry."""
+        """Go on with the commands of the next entry, in the same batch."""
         self._term = self._named = term
 
     def apply(self, command: Command) -> Outcome:
@@ -196,6 +168,10 @@ class Application:
             return True
         start, end = self._within.start, self._within.end
         return all(start <= key < end for key, _ in writes)
+
+    def _may_record(self, anchor: bytes, txn: TxnId) -> bool:
+        """Return whether the anchor lies in this shard, and its transaction has no record yet (rule R5)."""
+        return self._holds(((anchor, None),)) and self._record(anchor, txn) is None
 
     def _commit(self, command: Commit) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
@@ -227,18 +203,14 @@ class Application:
     def _commit_record(self, command: CommitRecord) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
             return Outcome.REFUSED
-        if not self._holds(((command.anchor, None),)):
-            return Outcome.REFUSED
-        if self._record(command.anchor, command.txn) is not None:
+        if not self._may_record(command.anchor, command.txn):
             return Outcome.REFUSED
         self._put_record(command.anchor, command.txn, Record(command.timestamp, command.participants))
         self._put_versions(command.writes, command.timestamp)
         return Outcome.APPLIED
 
     def _abort_record(self, command: AbortRecord) -> Outcome:
-        if not self._holds(((command.anchor, None),)):
-            return Outcome.REFUSED
-        if self._record(command.anchor, command.txn) is not None:
+        if not self._may_record(command.anchor, command.txn):
             return Outcome.REFUSED
         self._put_record(command.anchor, command.txn, Record(Timestamp(0)))
         return Outcome.APPLIED
@@ -393,7 +365,7 @@ class Application:
     def _ingest(self, command: Ingest) -> Outcome:
         if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
             return Outcome.REFUSED
-        # They come in order, and go together.
+        # Pieces are written in order and removed together, so the last one stands for all.
         if not mvcc.has_piece(Outline(self._reader), command.first, command.pieces - 1):
             return Outcome.REFUSED
         self.files.append(command)
@@ -412,7 +384,7 @@ class Application:
         return Outcome.APPLIED
 
     def _assemble(self, command: Assemble) -> Outcome:
-        """The fragments are in the engine: it is proposed when they have been applied."""
+        """Apply a command whose large value came in fragments. These are in the engine, as they were applied before."""
         inner, writes = command.command, list(command.command.writes)
         key = writes[command.place][0]
         keys = [mvcc.fragment_key(inner.term, command.name, number) for number in range(command.fragments)]
@@ -448,7 +420,7 @@ class Application:
         return Outcome.APPLIED
 
     def _run(self, command: Run) -> Outcome:
-        """Each of the commands that was not applied before; refused as a whole when one before them is missing."""
+        """Apply those of a run's commands that were not applied before. Refuse the run if an earlier one is missing."""
         if command.merge_attempt != self.merge_attempt or command.first > self.number + 1:
             return Outcome.REFUSED
         self._named = self.merge_attempt

@@ -1,6 +1,6 @@
-"""The replicated commands of a shard, as its log holds them, and what it keeps of them. `application`: what each does.
+"""The commands in a shard's log, and the intents and records that they leave in its engine.
 
-One Raft entry carries the commands of one group commit, in order.
+One Raft entry carries the commands of one group commit, in order. `application` has the code that applies each.
 
     Commit         versions of a transaction that touches this shard only
     CommitEach     versions of lone changes, each with a timestamp of its own, and their receipt
@@ -8,12 +8,13 @@ One Raft entry carries the commands of one group commit, in order.
     CommitRecord   the decision, at the anchor, with the anchor shard's own versions: create-if-absent
     AbortRecord    the other decision: create-if-absent (rule R5)
     Resolve        intents become versions, or go
-    Forget         a record that nobody can need any more
-    Collect        versions or receipts that nobody can need any more
+    Forget         removes a record that nobody needs any more
+    Collect        removes versions or receipts that nobody needs any more
+    Clear          removes all versions in spans that nobody uses any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
-    BeginMerge          an attempt to merge: what earlier ones still send is refused from here on
-    Seal           nothing else changes the shard any more: it is about to become a part of another; or it is not
+    BeginMerge     an attempt to merge begins, and late commands of earlier attempts are refused
+    Seal           the shard refuses writes because it is about to be merged, or takes them again
     Absorb         a copy of such a shard's pairs, which nobody sees yet
     Merge          what was absorbed is this shard's: its span grows
     Piece          a part of a sorted file of versions, which nobody sees yet
@@ -60,7 +61,7 @@ class CommitEach(msgspec.Struct, frozen=True, array_like=True, tag=24):
     term: int
     writes: Sequence[KeyValue]
     timestamps: Sequence[Timestamp]
-    """That of each write. They never fall."""
+    """The timestamp of each write. They never fall."""
     receipt: tuple[bytes, bytes]
 
 
@@ -148,7 +149,7 @@ class Seal(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """Pairs of the engine of the next shard, which is sealed: kept beside this one's, not seen before a Merge."""
+    """Pairs from the engine of the sealed right neighbour. They are stored here, and become visible with `Merge`."""
 
     merge_attempt: int
     span: Span
@@ -164,17 +165,17 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
     merge_attempt: int
     right: ShardId
     span: Span
-    """The right one's."""
+    """The right shard's span."""
     epoch: int
     """The shard's new epoch: one more than it was."""
     gc_threshold: Timestamp
-    """The right one's."""
+    """The right shard's GC threshold."""
     absorbed: tuple[ShardId, ...]
     """The shards that the right one had absorbed."""
     ledger: Ledger | None = None
-    """The right one's; None in the logs of earlier releases."""
+    """The right shard's ledger. The logs of earlier releases have None."""
     receipts: Sequence[tuple[bytes, bytes]] = ()
-    """The right one's. They lie in no span, so `Absorb` could not take them back after a failed attempt."""
+    """The right shard's receipts. They lie in no span, so `Absorb` could not remove them after a failed attempt."""
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -200,7 +201,7 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=17):
     """The file's last key."""
     pieces: int
     mark: bytes = INGEST_MARK
-    """Tells an entry with such a command without decoding it."""
+    """These bytes let `may_ingest` recognize the entry without decoding it."""
 
 
 class PrepareFile(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -241,7 +242,7 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class Assemble(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """A command whose write at `place` has so many fragments as its value. Refused unless all of them are there."""
+    """A command whose write at `place` gets its value from fragments. It is refused unless all of them are there."""
 
     name: bytes
     fragments: int
@@ -280,7 +281,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Processes have missed a reclaim. What is noted of `dead` ones can go."""
+    """Notes that processes have missed a lock reclaim, and removes the older notes about the `dead` ones."""
 
     lock_epoch: Timestamp
     incarnations: Sequence[int]
@@ -370,7 +371,7 @@ def split_in(commands: Sequence[Command]) -> Split | None:
 
 
 _WITH_PIECE_BYTES: Final = 1 << 20
-"""An entry of so many bytes holds a piece, and nothing besides."""
+"""An entry of this size holds a piece, and nothing besides."""
 
 
 def may_ingest(data: bytes) -> bool:

@@ -28,7 +28,7 @@ def put_description(shard: ShardDescriptor, *, sealed: bool = False) -> Write:
 
 
 def described(reader: Reader, made: ShardDescriptor) -> ShardDescriptor:
-    """The shard as its engine has it: as it was made, unless it was split or merged since, or came out of a split."""
+    """Return a shard's descriptor with the span and epoch that its engine has noted, or `made` if it has no note."""
     data = mvcc.description(reader)
     if data is None:
         return made

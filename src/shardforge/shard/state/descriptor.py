@@ -42,7 +42,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True, order=True):
         return Span(self.start, at), Span(at, self.end)
 
     def joined(self, right: Span) -> Span:
-        """The keys of both, `right` being the next one."""
+        """Return the span of both this one and its right neighbour."""
         assert self.end == right.start, "they are neighbours"
         return Span(self.start, right.end)
 
@@ -59,7 +59,7 @@ class ShardDescriptor(msgspec.Struct, frozen=True):
     epoch: int = 1
     voters: tuple[NodeId, ...] = ()
     absorbed: tuple[ShardId, ...] = ()
-    """The shards that became a part of this one, the last of them."""
+    """The most recent of the shards that were merged into this one."""
 
 
 def initial_shards(count: int, voters: Sequence[NodeId]) -> list[ShardDescriptor]:

@@ -26,14 +26,14 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
     """One shard's ledger. A split copies it, and a merge joins two."""
 
     collected: Timestamp = Timestamp(0)
-    """Readers below it may miss versions of tables that still exist."""
+    """A reader below this timestamp may miss versions of tables that still exist."""
     missed: dict[int, Timestamp] = {}
     """The last reclaim that each process has not answered. Its locks from before are lost (rule R6)."""
     roster: Roster = Roster()
     """Only the meta shard has one."""
 
     def joined(self, other: Ledger) -> Ledger:
-        """The ledger that promises no more than either."""
+        """Return the ledger with the later `collected` of the two, and with the missed reclaims of both."""
         missed = {
             incarnation: max(lock_epoch, self.missed.get(incarnation, lock_epoch))
             for incarnation, lock_epoch in other.missed.items()

@@ -1,7 +1,8 @@
-"""The outcomes of commands whose entries are in a state that another node has sent.
+"""Works out the outcomes of commands that a replica has skipped, from a later state that another node has sent.
 
-Nobody has applied them here, and applying them again could give another answer: a transaction's record would be there
-before it is written. What the state does not tell is UNKNOWN.
+Applying them again could give another answer. A transaction's record, for example, would be there before its own
+command. An outcome that the state does not show is UNKNOWN.
+
 PURE.
 """
 
@@ -71,7 +72,7 @@ def _is_plain(command: Command) -> bool:
 
 
 def outcomes_of(state: Engine, reached: Applied, shard: ShardDescriptor, entry: Entry) -> Sequence[Outcome]:
-    """The outcomes of an entry's commands; `state` is that of an unsealed shard, and `reached` says what it has."""
+    """Return the outcomes of an entry's commands. `state` is an unsealed shard's engine, applied up to `reached`."""
     application = Application(state, entry.term, shard=shard)
     return [_outcome(application, state, reached, command) for command in _commands(entry)]
 

@@ -109,7 +109,7 @@ def assembles(commands: Sequence[Command]) -> bool:
 
 
 def are_ordinary(commands: Sequence[Command]) -> bool:
-    """Whether the commands only write pairs, and see what earlier ones of the same batch have written."""
+    """Return whether the commands can share a batch with other entries: they only write pairs, and see earlier ones."""
     return all(type(one) in _ORDINARY or (isinstance(one, Run) and are_ordinary(one.commands)) for one in commands)
 
 

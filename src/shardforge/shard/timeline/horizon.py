@@ -20,9 +20,9 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True, array_like=True):
 
     timestamp: Timestamp
     expires_us: int
-    """Its end, as `Oracle.expiry_us` gives it."""
+    """When the protection ends, as `Oracle.expiry_us` gives it."""
     versions: bool
-    """All versions; else only which rows were deleted."""
+    """Whether all versions are kept. Otherwise only the keys of deleted rows are remembered."""
     renewed: Timestamp = Timestamp(0)
     """The timestamp from which its time counts."""
 
@@ -36,7 +36,7 @@ class Horizon(msgspec.Struct, frozen=True, array_like=True):
     oldest: Timestamp = Timestamp(0)
     """No process and no backup reads below it."""
     deletions_since: Timestamp = Timestamp(0)
-    """The keys of rows deleted after it are remembered; 0: of none."""
+    """The keys of rows that were deleted after this timestamp are remembered. With 0, none are."""
     lacks_space: bool = False
     """Whether some disk is nearly full. Retention gives way then."""
     full: str = ""

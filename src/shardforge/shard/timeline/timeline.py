@@ -21,7 +21,7 @@ from shardforge.ids import INFINITY, Timestamp
 SEGMENTS_MAX: Final = 2000
 """Older segments are forgotten, and their timestamps are taken for times."""
 SLOWNESS: Final = 2
-"""While timestamps are ahead, each one lasts so many microseconds."""
+"""While timestamps are ahead of the time, each one lasts this many microseconds."""
 
 
 class Segment(NamedTuple):
@@ -105,7 +105,7 @@ class Timeline:
         return max(0, self._uptime(now) - self._uptime(timestamp))
 
     def before(self, now: Timestamp, age_us: int) -> Timestamp:
-        """A timestamp that has an age at another one, and below which all are at least as old; 0 if none is."""
+        """Return a timestamp at and below which all are at least `age_us` old at `now`, or 0 if there is none."""
         uptime = self._uptime(now) - age_us
         if uptime < 0:
             return Timestamp(0)

@@ -18,7 +18,7 @@ from shardforge.ports import CALL_SECONDS, CallHandler, Network
 from shardforge.rpc.calls import Method, pack, unpack
 
 FRAME: Final = ""
-"""Stands for the method of a relayed frame."""
+"""A relayed frame has this in place of a method's name."""
 
 
 class Relayed(msgspec.Struct, frozen=True, array_like=True):

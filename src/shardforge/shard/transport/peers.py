@@ -21,10 +21,10 @@ from shardforge.raft.messages import Message
 from shardforge.shard.transport.wire import WORKING, Addressed, Envelope, Frame, Returned, decode_frame, encode
 
 WAIT_NS: Final = 1_000_000
-"""Frames wait until so long after the last ones at most."""
+"""A frame waits for more content until this long after the last frames were sent, at most."""
 ROOM_BYTES: Final = 256 * 1024
 REMEMBERED_FRAMES: Final = 1024
-"""The copy of a frame is recognized unless more than so many have overtaken it."""
+"""A repeated frame is recognized, unless more than this many others have overtaken it."""
 
 _raw: Final[Callable[[bytes], object]] = msgspec.Raw
 
@@ -46,7 +46,7 @@ class Peers:
         self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
         self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
         self.on_leaving: Callable[[], None] = lambda: None
-        """Its calls are the last to get into the frames."""
+        """This is called just before the frames leave, and may still add calls to them."""
         self._on_raft = on_raft
         self._network = network
         self._clock = clock
@@ -93,7 +93,7 @@ class Peers:
         return True
 
     def stir(self) -> None:
-        """There is more to send."""
+        """Note that there is more to send, and have the frames leave soon."""
         self._stirred = self._due or self._shared
         self._items += 1
         if not self._due:
@@ -149,7 +149,7 @@ class Peers:
                     self._flush()
 
     def _is_new(self, name: int) -> bool:
-        """A leader is prepared only for copies of calls that their caller has made (rule R5)."""
+        """Return False for a frame that the network has repeated. Only a caller may repeat a call (rule R5)."""
         if name in self._seen or name in self._seen_before:
             return False
         if len(self._seen) >= REMEMBERED_FRAMES:

@@ -18,7 +18,7 @@ C = TypeVar("C")
 R = TypeVar("R")
 
 METHOD: Final = "shard"
-"""It carries one call that does not go in a frame."""
+"""The name of the network's method for a single call that does not go in a frame."""
 
 AnyCall: TypeAlias = (
     m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
