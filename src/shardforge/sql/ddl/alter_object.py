@@ -166,7 +166,7 @@ async def _rename_relation(ddl: Ddl, relation: Stored, name: str) -> None:
     locked: Any = await ddl.lock_exclusively(relation)
     ddl.ensure_free(schema_of(ddl, locked), name)
     views = await DependentViews.of(ddl, locked.id)
-    await ddl.put(replace(locked, name=name, version=locked.version + 1))
+    await ddl.revise(locked, name=name)
     await views.renew(ddl)
 
 
@@ -288,8 +288,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
     schema = ddl.catalog.schema_for_lookup(node["newschema"], ddl.search_path)
     relation: Any = await ddl.lock_exclusively(found)
     if isinstance(relation, Sequence) and relation.owned_by is not None:
-        table = ddl.catalog.table_by_id(relation.owned_by[0])
-        assert table is not None, "an owned sequence goes with its table"
+        table = ddl.existing_table(relation.owned_by[0])  # an owned sequence goes with its table
         raise QueryError(
             "cannot move an owned sequence into another schema",
             "0A000",

@@ -61,6 +61,7 @@ Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in WORDS)
 Object = TypeVar("Object", bound=Table | View | Sequence)
 Lockable = TypeVar("Lockable", bound=UserType | Extension | NamedObject)
+Revised = TypeVar("Revised", bound=Table | View | Sequence | UserType | Routine | NamedObject)
 Held = TypeVar("Held", bound=Schema | Routine | Role | Database)
 
 
@@ -347,6 +348,18 @@ class Ddl:
     async def put(self, *descriptors: Descriptor) -> None:
         """Create or replace objects."""
         await self.apply(self.change(d) for d in descriptors)
+
+    async def revise(self, descriptor: Revised, /, **changes: Any) -> Revised:
+        """Store the next version of an object, with some fields changed, and return it."""
+        revised = replace(descriptor, version=descriptor.version + 1, **changes)
+        await self.put(revised)
+        return revised
+
+    def existing_table(self, oid: int) -> Table:
+        """The table as this statement has left it so far. A lock or a dependency must guarantee that it exists."""
+        table = self.catalog.table_by_id(oid)
+        assert table is not None, "the table cannot have been dropped"
+        return table
 
     async def remove(self, *descriptors: Descriptor) -> None:
         """Remove objects."""

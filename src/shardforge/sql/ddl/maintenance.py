@@ -59,7 +59,6 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
         if isinstance(find(ddl, relation["relation"]), VirtualTable):
             continue
         table = find_table(ddl, relation["relation"])
-        assert table is not None, "a missing table is an error here"
         names = strings(relation.get("va_cols", []))
         if names and is_vacuum and "analyze" not in given:
             raise QueryError("ANALYZE option must be specified when a column list is provided", "0A000")
@@ -156,7 +155,6 @@ async def cluster(ddl: Ddl, node: Node) -> str:
     options_by_name(node.get("params", []), ignored_options("CLUSTER, REINDEX"))
     if "relation" in node:
         table = find_table(ddl, node["relation"])
-        assert table is not None, "a missing table is an error here"
         if node.get("indexname"):
             table = await ddl.lock_exclusively(table)
             await refuse_in_use(ddl, table, "CLUSTER")

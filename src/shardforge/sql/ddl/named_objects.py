@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Schema
 from shardforge.sql.catalog.named_objects import (
@@ -70,7 +68,7 @@ async def rename_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject],
     """ALTER ... RENAME TO."""
     found = await altered_object(ddl, names, kind)
     _ensure_free(ddl, found, ddl.catalog.schema_by_id(found.schema_id), name)
-    await ddl.put(replace(found, name=name, version=found.version + 1))
+    await ddl.revise(found, name=name)
 
 
 async def move_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], schema_name: str) -> None:
@@ -82,7 +80,7 @@ async def move_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], s
     if schema.temporary_session or schema.name in SYSTEM_SCHEMAS:
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
     _ensure_free(ddl, found, schema, found.name)
-    await ddl.put(replace(found, schema_id=schema.id, version=found.version + 1))
+    await ddl.revise(found, schema_id=schema.id)
 
 
 async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], owner: int) -> None:
@@ -93,7 +91,7 @@ async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], ow
     if what and not (role and role.superuser) and (ddl.ctx.access is not None or isinstance(found, Subscription)):
         message = f'permission denied to change owner of {WORDS[kind]} "{found.name}"'
         raise QueryError(message, "42501", hint=f"The owner of a {what} must be a superuser.")
-    await ddl.put(replace(found, owner=owner, version=found.version + 1))
+    await ddl.revise(found, owner=owner)
 
 
 def _for_superusers(found: NamedObject) -> str:
@@ -106,7 +104,7 @@ def _for_superusers(found: NamedObject) -> str:
 async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], text: str | None) -> None:
     """COMMENT ON."""
     found = await altered_object(ddl, names, kind)
-    await ddl.put(replace(found, comment=text, version=found.version + 1))
+    await ddl.revise(found, comment=text)
 
 
 def dropped_object(ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool) -> Kind | None:

@@ -125,14 +125,11 @@ def missing(ddl: Ddl, node: Node, word: str = "relation") -> QueryError:
     return QueryError(f'{word} "{shown(*range_name(ddl, node))}" does not exist', "42P01")
 
 
-def find_table(ddl: Ddl, node: Node, *, missing_ok: bool = False) -> Table | None:
-    """The table that a RangeVar means; with `missing_ok` a notice and None. Raises: 42P01, 42809, 42501."""
+def find_table(ddl: Ddl, node: Node) -> Table:
+    """The table that a RangeVar means. Raises: 42P01, 42809, 42501."""
     found = find(ddl, node)
     if found is None:
-        if not missing_ok:
-            raise missing(ddl, node)
-        ddl.notice(f'relation "{shown(*range_name(ddl, node))}" does not exist, skipping')
-        return None
+        raise missing(ddl, node)
     if isinstance(found, VirtualTable):
         raise system_catalog(found)
     if not isinstance(found, Table):

@@ -139,8 +139,7 @@ async def change_sequence(ddl: Ddl, sequence: Sequence, options: list[Node]) -> 
 
 def _owner_name(ddl: Ddl, sequence: Sequence) -> str:
     assert sequence.owned_by is not None, "an identity sequence has an owner"
-    table = ddl.catalog.table_by_id(sequence.owned_by[0])
-    assert table is not None, "an owned sequence goes with its table"
+    table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence goes with its table
     return table.name
 
 

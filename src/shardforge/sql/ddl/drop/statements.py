@@ -181,8 +181,7 @@ def _wrong_kind(found: Relation, wanted: str) -> QueryError:
 
 def _required(ddl: Ddl, sequence: Sequence) -> QueryError:
     assert sequence.owned_by is not None, "an identity sequence has a column"
-    table = ddl.catalog.table_by_id(sequence.owned_by[0])
-    assert table is not None, "an owned sequence goes with its table"
+    table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence goes with its table
     column = next(c for c in table.columns if c.id == sequence.owned_by[1])
     place = f"column {column.name} of {describe(ddl, table)}"
     return QueryError(
@@ -351,34 +350,27 @@ def _survivors(ddl: Ddl, plan: DropPlan) -> list[Table | View]:
         """A table or view as the plan leaves it; None for one that goes."""
         return None if oid in plan.relations else changed.get(oid) or ddl.catalog.relation_by_id(oid)
 
+    def take_out(oid: int, field: str, part: int) -> None:
+        """Remove a constraint, trigger, policy or rule from its field of a relation that stays."""
+        current = left(oid)
+        if current is not None:
+            changed[oid] = replace(current, **{field: tuple(one for one in getattr(current, field) if one.oid != part)})
+
     for table, key in plan.foreign_keys.values():
-        current = left(table.id)
-        if current is not None:
-            kept = tuple(k for k in current.foreign_keys if k.oid != key.oid)
-            changed[table.id] = replace(current, foreign_keys=kept)
+        take_out(table.id, "foreign_keys", key.oid)
     for oid, table in plan.checks.items():
-        current = left(table.id)
-        if current is not None:
-            changed[table.id] = replace(current, checks=tuple(c for c in current.checks if c.oid != oid))
+        take_out(table.id, "checks", oid)
     for relation, column in plan.defaults.values():
         current = left(relation.id)
         if current is not None:
             columns = tuple(replace(c, default=None) if c.id == column.id else c for c in current.columns)
             changed[relation.id] = replace(current, columns=columns)
     for relation, trigger in plan.triggers.values():
-        current = left(relation.id)
-        if current is not None:
-            triggers = tuple(t for t in current.triggers if t.oid != trigger.oid)
-            changed[relation.id] = replace(current, triggers=triggers)
+        take_out(relation.id, "triggers", trigger.oid)
     for table, policy in plan.policies.values():
-        current = left(table.id)
-        if current is not None:
-            policies = tuple(p for p in current.policies if p.oid != policy.oid)
-            changed[table.id] = replace(current, policies=policies)
+        take_out(table.id, "policies", policy.oid)
     for relation, rule in plan.rules.values():
-        current = left(relation.id)
-        if current is not None:
-            changed[relation.id] = replace(current, rules=tuple(r for r in current.rules if r.oid != rule.oid))
+        take_out(relation.id, "rules", rule.oid)
     for gone_table in plan.relations.values():
         bound = gone_table.bound if isinstance(gone_table, Table) else None
         parent = None if bound is None else left(bound.parent)

@@ -219,5 +219,5 @@ async def retire(ddl: Ddl, which: IndexId) -> bool:
     await ddl.mark_dropped(entries.table, entries.indexes)
     kept = tuple(other for other in table.indexes if other.id != index.id)
     with ddl.permitted():
-        await ddl.put(replace(table, indexes=kept, version=table.version + 1))
+        await ddl.revise(table, indexes=kept)
     return True

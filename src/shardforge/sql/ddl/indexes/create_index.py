@@ -66,7 +66,6 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
             detail="This operation is not supported for views.",
         )
     table = find_table(ddl, node["relation"])
-    assert table is not None, "a missing table is an error here"
     table = await ddl.lock(table, mode)
     await refuse_in_use(ddl, table, "CREATE INDEX", with_partitions=True)
     if node.get("accessMethod") == "rtree":
@@ -222,4 +221,4 @@ async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
     if found.index.constraint and name in table.constraint_names():
         raise build.duplicate_constraint(name, table.name)
     indexes = tuple(replace(index, name=name) if index.id == found.index.id else index for index in table.indexes)
-    await ddl.put(replace(table, indexes=indexes, version=table.version + 1))
+    await ddl.revise(table, indexes=indexes)

@@ -68,8 +68,7 @@ async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cas
     for owner, key in plan.foreign_keys.values():
         current = await ddl.lock_exclusively(owner)
         kept = tuple(k for k in current.foreign_keys if k.oid != key.oid)
-        changed = replace(current, foreign_keys=kept, version=current.version + 1)
-        await ddl.put(changed)
+        changed = await ddl.revise(current, foreign_keys=kept)
         await forget_reference(ddl, table.id, changed)
 
 
@@ -81,13 +80,12 @@ async def forget_reference(ddl: Ddl, target_id: int, owner: Table) -> None:
     target = await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     kept = tuple(oid for oid in target.referenced_by if oid != owner.id)
     if kept != target.referenced_by:
-        await ddl.put(replace(target, referenced_by=kept, version=target.version + 1))
+        await ddl.revise(target, referenced_by=kept)
 
 
 async def remove_index(ddl: Ddl, table: Table, index: Index) -> Table:
     """Take the index off its table and let its entries be removed."""
-    current = ddl.catalog.table_by_id(table.id)
-    assert current is not None, "the table is locked"
+    current = ddl.existing_table(table.id)
     kept = tuple(i for i in current.indexes if i.id != index.id)
     changed = replace(current, indexes=kept, version=current.version + 1)
     await ddl.mark_dropped(current, (index.number,))

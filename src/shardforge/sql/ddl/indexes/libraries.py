@@ -51,8 +51,7 @@ async def record_libraries(ddl: Ddl, known: Table) -> Table:
     if has_unchecked_bounds(table):
         table = await _with_checked_bounds(ddl, table)
     if table != before:
-        table = replace(table, version=table.version + 1)
-        await ddl.put(table)
+        table = await ddl.revise(table)
     return table
 
 

@@ -159,7 +159,7 @@ async def set_target(ddl: Ddl, node: Node) -> str:
         target = _TARGET_MAX
     if not node.get("missing_ok") or dropped_object(ddl, names, ExtendedStatistics, missing_ok=True) is not None:
         found = await altered_object(ddl, names, ExtendedStatistics)
-        await ddl.put(replace(found, target=target, version=found.version + 1))
+        await ddl.revise(found, target=target)
     return "ALTER STATISTICS"
 
 
@@ -178,7 +178,7 @@ async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
     for found in statistics_of(ddl.catalog, (new.id,)):
         texts = tuple(expressions.rewritten(ddl, old, new, text) for text in found.expressions)
         if texts != found.expressions:
-            await ddl.put(replace(found, expressions=texts, version=found.version + 1))
+            await ddl.revise(found, expressions=texts)
 
 
 async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:

@@ -54,7 +54,7 @@ async def create_policy(ddl: Ddl, node: Node) -> str:
         _condition(ddl, node, "qual"),
         _condition(ddl, node, "with_check"),
     )
-    await _put(ddl, table, (*table.policies, policy))
+    await ddl.revise(table, policies=(*table.policies, policy))
     return "CREATE POLICY"
 
 
@@ -93,7 +93,7 @@ async def drop_policy(ddl: Ddl, node: Node) -> str:
             ddl.notice(f'policy "{name}" for relation "{table.name}" does not exist, skipping')
             continue
         gone = _named(table, name)
-        await _put(ddl, table, tuple(policy for policy in table.policies if policy is not gone))
+        await ddl.revise(table, policies=tuple(policy for policy in table.policies if policy is not gone))
     return "DROP POLICY"
 
 
@@ -136,7 +136,6 @@ def check_no_policy(table: Table, column_id: int, name: str, tables: list[Table]
 
 async def _locked(ddl: Ddl, node: Node) -> Table:
     found = find_table(ddl, node)
-    assert found is not None, "a missing table is an error here"
     if found.query is not None:
         raise QueryError(f'"{found.name}" is not a table', "42809")
     return await ddl.lock_exclusively(found)
@@ -166,7 +165,6 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
     if clause not in node:
         return None
     table = find_table(ddl, node["table"])
-    assert table is not None, "it is locked"
     expressions.policy(ddl, table, node[clause])
     one = {"ResTarget": {"val": {"A_Const": {"ival": {"ival": 1}}}}}
     select = {"targetList": [one], "fromClause": [{"RangeVar": node["table"]}], "whereClause": node[clause]}
@@ -187,8 +185,4 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
 
 
 async def _replace(ddl: Ddl, table: Table, old: Policy, new: Policy) -> None:
-    await _put(ddl, table, tuple(new if policy is old else policy for policy in table.policies))
-
-
-async def _put(ddl: Ddl, table: Table, policies: tuple[Policy, ...]) -> None:
-    await ddl.put(replace(table, policies=policies, version=table.version + 1))
+    await ddl.revise(table, policies=tuple(new if policy is old else policy for policy in table.policies))

@@ -35,7 +35,7 @@ async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int
             tables = tuple(entry for entry in locked.tables if entry.table not in gone)
             schemas = tuple(entry for entry in locked.schemas if entry.schema not in gone)
             with ddl.permitted():
-                await ddl.put(replace(locked, tables=tables, schemas=schemas, version=locked.version + 1))
+                await ddl.revise(locked, tables=tables, schemas=schemas)
 
 
 async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
@@ -45,7 +45,7 @@ async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
         if text != entry.condition:
             tables = tuple(replace(one, condition=text) if one is entry else one for one in found.tables)
             with ddl.permitted():
-                await ddl.put(replace(found, tables=tables, version=found.version + 1))
+                await ddl.revise(found, tables=tables)
 
 
 def check_not_filtered(ddl: Ddl, table: Table, column: Column) -> None:

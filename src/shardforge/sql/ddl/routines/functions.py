@@ -442,7 +442,7 @@ async def move_routine(ddl: Ddl, target: Node, kind: str, schema_name: str) -> N
 async def own_routine(ddl: Ddl, target: Node, kind: str, owner: int) -> None:
     """ALTER FUNCTION ... OWNER TO."""
     old = altered_routine(ddl, target, kind)
-    await ddl.put(replace(old, owner=owner, version=old.version + 1))
+    await ddl.revise(old, owner=owner)
 
 
 async def comment_on_routine(ddl: Ddl, target: Node, kind: str, text: str | None) -> None:

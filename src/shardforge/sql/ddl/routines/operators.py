@@ -176,4 +176,4 @@ async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
 
 async def _put(ddl: Ddl, routine: Routine, operators: list[Operator]) -> None:
     with ddl.permitted():  # an operator is stored with its function, which may be another role's
-        await ddl.put(replace(routine, operators=tuple(operators), version=routine.version + 1))
+        await ddl.revise(routine, operators=tuple(operators))

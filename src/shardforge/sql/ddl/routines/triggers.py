@@ -291,9 +291,7 @@ def _transitions(node: Node) -> Iterable[dict[str, Any]]:
 
 
 async def _put(ddl: Ddl, relation: Owner, triggers: Iterable[Trigger]) -> Owner:
-    changed = replace(relation, triggers=tuple(triggers), version=relation.version + 1)
-    await ddl.put(changed)
-    return changed
+    return await ddl.revise(relation, triggers=tuple(triggers))
 
 
 def _named(table: Table | View, name: str) -> Trigger:

@@ -84,8 +84,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     keys = _foreign_keys(ddl, new, {i: column.kept for i, column in columns.items()})
     if not written:
         await ddl.lock_exclusively(table)
-        new = replace(new, version=new.version + 1)
-        await ddl.put(new)
+        new = await ddl.revise(new)
     else:
         placed = {part.column_id for part in table.indexes[0].columns}
         if any(i in placed and is_volatile(column.value) for i, column in written.items()):
@@ -314,8 +313,7 @@ def _foreign_keys(ddl: Ddl, new: Table, kept: dict[int, bool]) -> list[tuple[int
 async def _verify(ddl: Ddl, table: Table, keys: list[tuple[int, ForeignKey]]) -> None:
     for source_id, key in keys:
         for oid in {source_id, key.target} - {table.id}:
-            other = ddl.catalog.table_by_id(oid)
-            assert other is not None, "tables with a foreign key cannot be dropped alone"
+            other = ddl.existing_table(oid)  # tables with a foreign key cannot be dropped alone
             await ddl.lock(other, TableLockMode.SHARE_ROW_EXCLUSIVE)
         source, target = ddl.catalog.table_by_id(source_id), ddl.catalog.table_by_id(key.target)
         assert source is not None, "it is locked"

@@ -46,13 +46,6 @@ from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import is_row_type, output_function
 
-
-async def _put(ddl: Ddl, table: Table) -> Table:
-    table = replace(table, version=table.version + 1)
-    await ddl.put(table)
-    return table
-
-
 # ---- ADD COLUMN ----------------------------------------------------------------------------------
 
 
@@ -86,7 +79,7 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
         table = await build.add_check(ddl, table, check)
         if check.enforced:
             await verify_check(ddl, table, table.checks[-1])
-        table = await _put(ddl, table)
+        table = await ddl.revise(table)
     for key in definition.keys:
         table = await add_key(ddl, table, key)
     for foreign_key in definition.foreign_keys:
@@ -101,7 +94,7 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
     if column.virtual:
         await ddl.lock_exclusively(old)
         await verify_rules_of(ddl, new, column)
-        return await _put(ddl, new)
+        return await ddl.revise(new)
     value = _new_value(ddl, old, new, column)
     if value is not None and (not value.constant or is_row_type(element_of(column.type_oid) or column.type_oid)):
         return await rewrite_columns(ddl, old, new, {column.id: value.function})
@@ -112,9 +105,9 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
     if missing is None:
         if column.not_null and await has_rows(ddl, old):
             raise contains_nulls(ddl, new, column.name)
-        return await _put(ddl, new)
+        return await ddl.revise(new)
     text = output_function(column.type_oid, STORED_TEXT)(missing)
-    return await _put(ddl, build.replace_column(new, replace(column, missing=text)))
+    return await ddl.revise(build.replace_column(new, replace(column, missing=text)))
 
 
 class _NewValue(NamedTuple):
@@ -167,14 +160,8 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
     settle(ddl, plan, what, cascade=cascade)
     await remove(ddl, plan)
     for gone in (column, *dependent):
-        table = await remove_column(ddl, _current(ddl, table), gone)
+        table = await remove_column(ddl, ddl.existing_table(table.id), gone)
     return table
-
-
-def _current(ddl: Ddl, table: Table) -> Table:
-    found = ddl.catalog.table_by_id(table.id)
-    assert found is not None, "the table is locked"
-    return found
 
 
 # ---- defaults and identity -----------------------------------------------------------------------
@@ -182,7 +169,7 @@ def _current(ddl: Ddl, table: Table) -> Table:
 
 async def set_default(ddl: Ddl, table: Table, command: Node) -> Table:
     """SET DEFAULT and DROP DEFAULT."""
-    return await _put(ddl, with_default(ddl, table, command))
+    return await ddl.revise(with_default(ddl, table, command))
 
 
 def with_default(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -230,7 +217,7 @@ async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     sequence = await build.owned_sequence(ddl, table, wanted, column.id, build.Extras())
     await ddl.put(sequence)
     changed = replace(column, identity=node["generated_when"])
-    return await _put(ddl, build.replace_column(table, changed))
+    return await ddl.revise(build.replace_column(table, changed))
 
 
 async def set_identity(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -249,7 +236,7 @@ async def set_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     if others:
         sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
         await change_sequence(ddl, sequence, others)
-    return await _put(ddl, build.replace_column(_current(ddl, table), column))
+    return await ddl.revise(build.replace_column(ddl.existing_table(table.id), column))
 
 
 async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -262,8 +249,8 @@ async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
         ddl.notice(text + ", skipping")
         return table
     sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
-    table = await _put(ddl, build.replace_column(table, replace(column, identity="")))
+    table = await ddl.revise(build.replace_column(table, replace(column, identity="")))
     plan = DropPlan()
     plan.relations[sequence.id] = sequence
     await remove(ddl, plan)
-    return _current(ddl, table)
+    return ddl.existing_table(table.id)

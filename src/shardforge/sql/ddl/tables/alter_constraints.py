@@ -41,12 +41,6 @@ from shardforge.sql.ddl.tables.inheritance import check_descent, with_check_desc
 from shardforge.sql.ddl.tables.storage_options import read_options
 
 
-async def _put(ddl: Ddl, table: Table) -> Table:
-    table = replace(table, version=table.version + 1)
-    await ddl.put(table)
-    return table
-
-
 async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     """ADD [CONSTRAINT name] PRIMARY KEY | UNIQUE | CHECK | FOREIGN KEY [NOT VALID] | EXCLUDE."""
     definition = Definition()
@@ -56,7 +50,7 @@ async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     for key in definition.keys:
         table = await add_key(ddl, table, key)
     for check in definition.checks:
-        table = await _put(ddl, await _with_check(ddl, table, check))
+        table = await ddl.revise(await _with_check(ddl, table, check))
     for foreign_key in definition.foreign_keys:
         table = await add_foreign_key(ddl, table, foreign_key)
     for exclusion in definition.exclusions:
@@ -114,7 +108,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
         if not wanted.primary and not wanted.deferrable:
             named = replace(taken, name=wanted.name, constraint=True, constraint_oid=await ddl.new_oid())
             indexes = tuple(named if i.id == taken.id else i for i in table.indexes)
-            return await _put(ddl, replace(table, indexes=indexes))
+            return await ddl.revise(table, indexes=indexes)
         table = await remove_index(ddl, table, taken)
     if not wanted.primary or wanted.deferrable:
         before = table
@@ -194,11 +188,9 @@ async def remove_foreign_key(ddl: Ddl, table: Table, oid: int) -> Table:
     """The table without one foreign key; its former target forgets it."""
     gone = next(key for key in table.foreign_keys if key.oid == oid)
     kept = tuple(key for key in table.foreign_keys if key.oid != oid)
-    table = await _put(ddl, replace(table, foreign_keys=kept))
+    table = await ddl.revise(table, foreign_keys=kept)
     await forget_reference(ddl, gone.target, table)
-    current = ddl.catalog.table_by_id(table.id)
-    assert current is not None, "the table is locked"
-    return current
+    return ddl.existing_table(table.id)
 
 
 async def alter_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -214,7 +206,7 @@ async def alter_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
         if enforced:
             await verify_foreign_key(ddl, table, key, _target_of(ddl, key))
     keys = tuple(key if other.oid == key.oid else other for other in table.foreign_keys)
-    return await _put(ddl, replace(table, foreign_keys=keys))
+    return await ddl.revise(table, foreign_keys=keys)
 
 
 def _altered_key(table: Table, node: Node) -> ForeignKey:
@@ -234,14 +226,12 @@ def _altered_key(table: Table, node: Node) -> ForeignKey:
 
 
 def _target_of(ddl: Ddl, key: ForeignKey) -> Table:
-    target = ddl.catalog.table_by_id(key.target)
-    assert target is not None, "a referenced table cannot be dropped alone"
-    return target
+    return ddl.existing_table(key.target)  # a referenced table cannot be dropped alone
 
 
 async def switch_foreign_keys(ddl: Ddl, table: Table, command: Node) -> Table:
     """ENABLE and DISABLE TRIGGER ALL, which foreign keys are a part of."""
-    return await _put(ddl, replace(table, foreign_keys_off=command["subtype"] == "AT_DisableTrigAll"))
+    return await ddl.revise(table, foreign_keys_off=command["subtype"] == "AT_DisableTrigAll")
 
 
 async def validate_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -254,12 +244,12 @@ async def validate_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
         if check.name == name:
             await verify_check(ddl, table, check)
             checks = tuple(replace(c, validated=True) if c.oid == check.oid else c for c in table.checks)
-            return await _put(ddl, replace(table, checks=checks))
+            return await ddl.revise(table, checks=checks)
     for key in table.foreign_keys:
         if key.name == name:
             await verify_foreign_key(ddl, table, key, _target_of(ddl, key))
             keys = tuple(replace(k, validated=True) if k.oid == key.oid else k for k in table.foreign_keys)
-            return await _put(ddl, replace(table, foreign_keys=keys))
+            return await ddl.revise(table, foreign_keys=keys)
     if any(index.constraint and index.name == name for index in table.indexes):
         raise QueryError(
             f'constraint "{name}" of relation "{table.name}" is not a foreign key or check constraint',

@@ -66,7 +66,7 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
     if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
         new = replace(new, sharding=sharding)
         return await rewrite(ddl, table, new, copied_columns(table, new))
-    return await _noted(ddl, new)
+    return await ddl.revise(new)
 
 
 async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -122,7 +122,7 @@ async def cluster_on(ddl: Ddl, table: Table, command: Node) -> Table:
     if table.partitioning is not None:
         raise QueryError("cannot mark index clustered in partitioned table", "0A000")
     indexes = tuple(replace(index, clustered=index.name == name) for index in table.indexes)
-    return await _noted(ddl, replace(table, indexes=indexes))
+    return await ddl.revise(replace(table, indexes=indexes))
 
 
 async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -145,7 +145,7 @@ async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
     for sequence in list(ddl.catalog.sequences()):
         if sequence.owned_by is not None and sequence.owned_by[0] == table.id:
             await set_sequence_logged(ddl, sequence, unlogged=unlogged)
-    return await _noted(ddl, replace(table, unlogged=unlogged))
+    return await ddl.revise(replace(table, unlogged=unlogged))
 
 
 async def set_sequence_logged(ddl: Ddl, found: Sequence, *, unlogged: bool) -> None:
@@ -153,7 +153,7 @@ async def set_sequence_logged(ddl: Ddl, found: Sequence, *, unlogged: bool) -> N
     if found.temporary_session:
         raise QueryError(f'cannot change logged status of table "{found.name}" because it is temporary', "42P16")
     sequence = await ddl.lock_exclusively(found)
-    await ddl.put(replace(sequence, unlogged=unlogged, version=sequence.version + 1))
+    await ddl.revise(sequence, unlogged=unlogged)
 
 
 async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -163,7 +163,7 @@ async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     if name is not None:
         _check_identifies(table, index_named(ddl, table, name))
     indexes = tuple(replace(index, replica_identity=index.name == name) for index in table.indexes)
-    return await _noted(ddl, replace(table, indexes=indexes, replica_identity=node["identity_type"]))
+    return await ddl.revise(replace(table, indexes=indexes, replica_identity=node["identity_type"]))
 
 
 def _check_identifies(table: Table, index: Index) -> None:
@@ -179,9 +179,3 @@ def _check_identifies(table: Table, index: Index) -> None:
         if column.id in attnums and not column.never_stores_null:
             message = f'index "{index.name}" cannot be used as replica identity because column "{column.name}"'
             raise QueryError(f"{message} is nullable", "42809")
-
-
-async def _noted(ddl: Ddl, table: Table) -> Table:
-    changed = replace(table, version=table.version + 1)
-    await ddl.put(changed)
-    return changed

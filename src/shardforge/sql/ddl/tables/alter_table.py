@@ -295,13 +295,13 @@ async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, comm
             await _alter_index(ddl, found, command)
         elif subtype == "AT_ChangeOwner":
             relation: Any = await ddl.lock_exclusively(found)
-            await ddl.put(replace(relation, owner=ddl.role(command["newowner"]).id, version=relation.version + 1))
+            await ddl.revise(relation, owner=ddl.role(command["newowner"]).id)
         elif isinstance(found, Sequence) and subtype in ("AT_SetLogged", "AT_SetUnLogged"):
             await options.set_sequence_logged(ddl, found, unlogged=subtype == "AT_SetUnLogged")
         elif isinstance(found, View) and subtype == "AT_ColumnDefault":
             view = await ddl.lock_exclusively(found)
             columns_now = columns.with_default(ddl, view.as_table(), command).columns
-            await ddl.put(replace(view, columns=columns_now, version=view.version + 1))
+            await ddl.revise(view, columns=columns_now)
         elif isinstance(found, View) and subtype in ("AT_SetRelOptions", "AT_ResetRelOptions"):
             await alter_view_options(ddl, found, command)
         else:
@@ -325,4 +325,4 @@ async def _alter_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
         else index
         for index in table.indexes
     )
-    await ddl.put(replace(table, indexes=indexes, version=table.version + 1))
+    await ddl.revise(table, indexes=indexes)

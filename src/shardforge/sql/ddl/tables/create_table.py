@@ -103,7 +103,6 @@ async def _parent(ddl: Ddl, node: Node) -> Table | None:
     if "partbound" not in node:
         return None
     found = find_table(ddl, node["inhRelations"][0]["RangeVar"])
-    assert found is not None, "a missing table is an error here"
     if ddl.ctx.access is not None:
         ddl.ctx.access.require_owner(found)
     await refuse_in_use(ddl, found, "CREATE TABLE .. PARTITION OF")

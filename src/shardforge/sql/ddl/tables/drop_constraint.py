@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_statement
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -32,15 +30,12 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
             what = f"constraint {name} on table {table.name}"
             await release_unique(ddl, table, index, what, cascade=cascade)
             await _drop_grouped_by(ddl, table, index, what, cascade=cascade)
-            current = ddl.catalog.table_by_id(table.id)
-            assert current is not None, "the table is locked"
+            current = ddl.existing_table(table.id)
             return await drop_key(ddl, current, index)
     for check in table.checks:
         if check.name == name:
             table = without_check(table, check)
-            table = replace(table, version=table.version + 1)
-            await ddl.put(table)
-            return table
+            return await ddl.revise(table)
     for key in table.foreign_keys:
         if key.name == name:
             target = ddl.catalog.table_by_id(key.target)

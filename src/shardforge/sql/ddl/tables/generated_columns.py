@@ -35,8 +35,7 @@ async def set_expression(ddl: Ddl, table: Table, command: Node) -> Table:
     column = replace(column, generated=expressions.generated(ddl, table, column, command["def"]))
     new = build.replace_column(table, column)
     if column.virtual:
-        new = replace(new, version=new.version + 1)
-        await ddl.put(new)
+        new = await ddl.revise(new)
     else:
         new = await rewrite_columns(ddl, table, new, {column.id: generator(ddl, table, column)})
     await verify_rules_of(ddl, new, column)

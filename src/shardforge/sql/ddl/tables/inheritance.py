@@ -220,11 +220,10 @@ async def tell_parents(ddl: Ddl, table: Table, parents: list[Table]) -> None:
     """Let the parents know of their new child."""
     with ddl.permitted():
         for parent in parents:
-            current = ddl.catalog.table_by_id(parent.id)
-            assert current is not None, "it is locked"
+            current = ddl.existing_table(parent.id)
             place = current.inheritance or Inheritance()
             place = replace(place, children=(*place.children, table.id))
-            await ddl.put(replace(current, inheritance=place, version=current.version + 1))
+            await ddl.revise(current, inheritance=place)
 
 
 def with_place(table: Table, place: Inheritance) -> Table:

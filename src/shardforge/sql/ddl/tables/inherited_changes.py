@@ -85,7 +85,7 @@ def _concerns(table: Table, command: Node) -> bool:
 
 
 async def _alter_descendants(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
-    for descendant, _ in descendants(ddl.catalog, _now(ddl, table)) if commands else ():
+    for descendant, _ in descendants(ddl.catalog, ddl.existing_table(table.id)) if commands else ():
         await _alter_one(ddl, descendant, node, [one for one in commands if _concerns(descendant, one)], alter)
 
 
@@ -93,18 +93,6 @@ async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], a
     if commands:
         relation = {**range_var(ddl.catalog, table), "inh": False}
         await alter(ddl, {**node, "relation": relation, "cmds": [{"AlterTableCmd": command} for command in commands]})
-
-
-def _now(ddl: Ddl, table: Table) -> Table:
-    found = ddl.catalog.table_by_id(table.id)
-    assert found is not None, "the table is locked"
-    return found
-
-
-async def _put(ddl: Ddl, table: Table) -> Table:
-    table = replace(table, version=table.version + 1)
-    await ddl.put(table)
-    return table
 
 
 # ---- what a table may not change alone -----------------------------------------------------------
@@ -160,7 +148,7 @@ def _check_other_parents(ddl: Ddl, table: Table, column: Column) -> None:
 
 async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node], alter: Alter, *, only: bool) -> None:
     """Add to and drop from the children what their parent has got and lost since `before`."""
-    table = _now(ddl, before)
+    table = ddl.existing_table(before.id)
     dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
     kept = {column.name for column in build.visible_columns(before)} - dropped
     changes_columns = any(command["subtype"] in ("AT_AddColumn", "AT_DropColumn") for command in commands)
@@ -186,7 +174,7 @@ async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node
                 else:
                     child = await _merged(ddl, child, own, column)
         await _alter_one(ddl, child, node, passed, alter)
-        child = _now(ddl, child)
+        child = ddl.existing_table(child.id)
         for command in passed:
             if command["subtype"] == "AT_AddColumn":
                 column = build.existing_column(child, command["def"]["ColumnDef"]["colname"])
@@ -199,7 +187,7 @@ async def _descended(ddl: Ddl, table: Table, column: Column, descent: Descent) -
     """The table with another word on where a column comes from."""
     place = table.inheritance or Inheritance()
     place = replace(place, columns={**place.columns, column.id: descent})
-    return await _put(ddl, replace(table, inheritance=place))
+    return await ddl.revise(table, inheritance=place)
 
 
 async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
@@ -215,7 +203,7 @@ async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
 
 async def _pass_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
     """Add to and drop from the children the CHECKs that their parent has got and lost since `before`."""
-    table = _now(ddl, before)
+    table = ddl.existing_table(before.id)
     old, new = {check.oid for check in before.checks}, {check.oid for check in table.checks}
     added = [check for check in table.checks if check.oid not in old and not check.no_inherit]
     gone = [check for check in before.checks if check.oid not in new and not check.no_inherit]
@@ -237,8 +225,8 @@ async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: 
     if own is None or not (descent := check_descent(child, own)).parents:
         return child
     if descent == Descent(1, local=False) and not only:
-        return await _put(ddl, without_check(child, own))
-    return await _put(ddl, with_check_descent(child, own, Descent(descent.parents - 1, descent.local or only)))
+        return await ddl.revise(without_check(child, own))
+    return await ddl.revise(with_check_descent(child, own, Descent(descent.parents - 1, descent.local or only)))
 
 
 async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
@@ -248,10 +236,10 @@ async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
         if made.validated:
             await verify_check(ddl, child, made)
         child = replace(child, checks=(*child.checks, made))
-        return await _put(ddl, with_check_descent(child, made, Descent(1, local=False)))
+        return await ddl.revise(with_check_descent(child, made, Descent(1, local=False)))
     own = build.merge_check(ddl, child, check)
     descent = check_descent(child, own)
-    return await _put(ddl, with_check_descent(child, own, Descent(descent.parents + 1, descent.local)))
+    return await ddl.revise(with_check_descent(child, own, Descent(descent.parents + 1, descent.local)))
 
 
 def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
@@ -288,7 +276,6 @@ async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     """INHERIT parent: the table has all that the parent has. Raises: 42P07, 42804, 42809."""
     _check_no_partition(table)
     found = find_table(ddl, command["def"]["RangeVar"])
-    assert found is not None, "a missing table is an error here"
     check_parent(ddl, found, temporary=bool(table.temporary_session))
     parent = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     if parent.id in {table.id, *(child.id for child, _ in descendants(ddl.catalog, table))}:
@@ -309,9 +296,9 @@ async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
             descent = check_descent(table, mine)
             checks[mine.oid] = Descent(descent.parents + 1, descent.local)
     place = replace(place, parents=(*place.parents, parent.id), columns=columns, checks=checks)
-    table = await _put(ddl, replace(table, inheritance=place))
+    table = await ddl.revise(table, inheritance=place)
     await tell_parents(ddl, table, [parent])
-    return _now(ddl, table)
+    return ddl.existing_table(table.id)
 
 
 def _check_no_partition(table: Table) -> None:
@@ -325,7 +312,6 @@ async def drop_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     """NO INHERIT parent: what the table had from it becomes its own. Raises: 42P01."""
     _check_no_partition(table)
     found = find_table(ddl, command["def"]["RangeVar"])
-    assert found is not None, "a missing table is an error here"
     parent = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     place = table.inheritance
     if place is None or parent.id not in place.parents:
@@ -341,10 +327,10 @@ async def drop_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     )
     above = parent.inheritance or Inheritance()
     above = replace(above, children=tuple(oid for oid in above.children if oid != table.id))
-    table = await _put(ddl, with_place(table, place))
+    table = await ddl.revise(with_place(table, place))
     with ddl.permitted():
-        await _put(ddl, with_place(parent, above))
-    return _now(ddl, table)
+        await ddl.revise(with_place(parent, above))
+    return ddl.existing_table(table.id)
 
 
 def _less(descent: Descent) -> Descent:

@@ -54,21 +54,23 @@ async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]
             for check in source.checks
         )
     if wanted & INDEXES:
-        by_id = {c.id: c.name for c in source.columns}
-        into.keys.extend(
-            KeyDefinition(
-                None,
-                index.is_primary_key,
-                [by_id[part.column_id] for part in index.columns],
-                [by_id[i] for i in index.include],
-                deferrable=index.deferrable,
-                initially_deferred=index.initially_deferred,
-                nulls_not_distinct=index.nulls_not_distinct,
-            )
-            for index in build.public_indexes(source)
-            if index.constraint and not index.exclusion
-        )
+        keys = (index for index in build.public_indexes(source) if index.constraint and not index.exclusion)
+        into.keys.extend(key_like(source, index) for index in keys)
     return source, wanted
+
+
+def key_like(table: Table, index: Index) -> KeyDefinition:
+    """The definition of an unnamed key that is like the PRIMARY KEY or UNIQUE constraint behind an index."""
+    names = {column.id: column.name for column in table.columns}
+    return KeyDefinition(
+        None,
+        index.is_primary_key,
+        [names[part.column_id] for part in index.columns],
+        [names[attnum] for attnum in index.include],
+        deferrable=index.deferrable,
+        initially_deferred=index.initially_deferred,
+        nulls_not_distinct=index.nulls_not_distinct,
+    )
 
 
 def _source(ddl: Ddl, node: Node) -> Table:

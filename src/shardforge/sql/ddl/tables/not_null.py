@@ -107,7 +107,7 @@ def with_names(ddl: Ddl, table: Table, parents: Sequence[Table] | None = None) -
 async def store_names(ddl: Ddl, table: Table) -> Table:
     """Write `with_names` of a table that is locked."""
     named = with_names(ddl, table)
-    return table if named is table else await _put(ddl, named)
+    return table if named is table else await ddl.revise(named)
 
 
 def as_partition(table: Table, partition: Table) -> Table:
@@ -238,7 +238,7 @@ async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f'column "{column.name}" is in index used as replica identity', "42P16")
     comments = {name: text for name, text in table.constraint_comments.items() if name != own.name}
     table = build.replace_column(table, replace(column, not_null=False, not_null_constraint=None))
-    return await _put(ddl, replace(table, constraint_comments=comments))
+    return await ddl.revise(table, constraint_comments=comments)
 
 
 async def _store(ddl: Ddl, table: Table, column: Column, constraint: NotNull | None) -> Table:
@@ -246,13 +246,7 @@ async def _store(ddl: Ddl, table: Table, column: Column, constraint: NotNull | N
     was = column.not_null_constraint
     if (constraint is None or constraint.validated) and (not column.not_null or (was and not was.validated)):
         await verify_not_null(ddl, table, column)
-    return await _put(ddl, _with(table, column, constraint))
-
-
-async def _put(ddl: Ddl, table: Table) -> Table:
-    table = replace(table, version=table.version + 1)
-    await ddl.put(table)
-    return table
+    return await ddl.revise(_with(table, column, constraint))
 
 
 def _with(table: Table, column: Column, constraint: NotNull | None) -> Table:

@@ -101,7 +101,6 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
-    assert found is not None, "a missing table is an error here"
     if ddl.ctx.access is not None:
         ddl.ctx.access.require_owner(found)
     partition = await lock_whole(ddl, found)
@@ -126,8 +125,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
             raise QueryError(f'{message} "{key.name}"', "0A000")
     await _lock_related(ddl, table)
     await join(ddl, table, not_null.as_partition(table, partition), bound, empty=False)
-    now = ddl.catalog.table_by_id(table.id)
-    assert now is not None, "the table is locked"
+    now = ddl.existing_table(table.id)
     message = f'partition constraint of relation "{partition.name}" is violated by some row'
     await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message)
     return now
@@ -180,7 +178,6 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
-    assert found is not None, "a missing table is an error here"
     if found.id not in table.partitions:
         raise QueryError(f'relation "{found.name}" is not a partition of relation "{table.name}"', "42P01")
     partition = await ddl.lock(found, ddl.strongest_lock(table))
@@ -203,8 +200,7 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
 async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
     """23503 when a row refers to one of a partition that its table has lost."""
     for oid in lineage(ddl, table):
-        whole = ddl.catalog.table_by_id(oid)
-        assert whole is not None, "of the table's own lineage"
+        whole = ddl.existing_table(oid)  # of the table's own lineage
         for source in filter(None, map(ddl.catalog.table_by_id, whole.referenced_by)):
             for key in source.foreign_keys if source.partitioning is None else ():
                 if key.target == whole.id and key.enforced:
@@ -234,7 +230,7 @@ async def attach_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
         return
     _check_attachable(table, found.index, partition, part.index)
     indexes = tuple(replace(i, parent=found.id) if i.id == part.id else i for i in partition.indexes)
-    await ddl.put(replace(partition, indexes=indexes, version=partition.version + 1))
+    await ddl.revise(partition, indexes=indexes)
 
 
 def _check_attachable(table: Table, index: Index, partition: Table, own: Index) -> None:

@@ -45,7 +45,8 @@ from shardforge.sql.ddl.indexes.exclusions import build_exclusion
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
-from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition, KeyDefinition
+from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
+from shardforge.sql.ddl.tables.like import key_like
 from shardforge.sql.ddl.tables.partition_keys import check_indexes, columns_in
 from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.execute.dml.rowwriter import stored_positions
@@ -249,8 +250,7 @@ def lineage(ddl: Ddl, table: Table) -> set[int]:
     """The table and those that it is a partition of."""
     found: set[int] = {table.id}
     while table.bound is not None:
-        above = ddl.catalog.table_by_id(table.bound.parent)
-        assert above is not None, "a partition's table exists while it does"
+        above = ddl.existing_table(table.bound.parent)  # a partition's table exists while it does
         found.add(above.id)
         table = above
     return found
@@ -267,42 +267,20 @@ def inherited(parent: Table, into: Definition) -> None:
         CheckDefinition(check.name, None, text=check.expression, inherited=True, enforced=check.enforced)
         for check in parent.checks
     ]
-    into.keys += [
-        _key_definition(parent, index) for index in parent.indexes if index.constraint and not index.exclusion
-    ]
-
-
-def _key_definition(parent: Table, index: Index) -> KeyDefinition:
-    names = {column.id: column.name for column in parent.columns}
-    return KeyDefinition(
-        None,
-        index.is_primary_key,
-        [names[part.column_id] for part in index.columns],
-        [names[attnum] for attnum in index.include],
-        deferrable=index.deferrable,
-        initially_deferred=index.initially_deferred,
-        nulls_not_distinct=index.nulls_not_distinct,
-    )
+    into.keys += [key_like(parent, index) for index in parent.indexes if index.constraint and not index.exclusion]
 
 
 async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound, *, empty: bool) -> None:
     """Make a stored table a partition, with all that its table has."""
-    await ddl.put(replace(partition, bound=bound, version=partition.version + 1))
-    current = _now(ddl, parent)
-    await ddl.put(replace(current, partitions=(*current.partitions, partition.id), version=current.version + 1))
-    await _conform(ddl, _now(ddl, parent), _now(ddl, partition), None, empty=empty)
-    default = next(
-        (part for part in partitions_of(ddl.catalog, _now(ddl, parent)) if part.bound and part.bound.default), None
-    )
+    await ddl.revise(partition, bound=bound)
+    current = ddl.existing_table(parent.id)
+    await ddl.revise(current, partitions=(*current.partitions, partition.id))
+    await _conform(ddl, ddl.existing_table(parent.id), ddl.existing_table(partition.id), None, empty=empty)
+    siblings = partitions_of(ddl.catalog, ddl.existing_table(parent.id))
+    default = next((part for part in siblings if part.bound and part.bound.default), None)
     if default is not None and not bound.default:
         message = f'updated partition constraint for default partition "{default.name}" would be violated by some row'
-        await check_rows(ddl, _now(ddl, default), message)
-
-
-def _now(ddl: Ddl, table: Table) -> Table:
-    found = ddl.catalog.table_by_id(table.id)
-    assert found is not None, "the table is locked"
-    return found
+        await check_rows(ddl, ddl.existing_table(default.id), message)
 
 
 # ---- keeping partitions as their table is --------------------------------------------------------
@@ -330,7 +308,7 @@ async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | Non
     if gone:
         keys = tuple(key for key in partition.foreign_keys if key.parent not in gone)
         triggers = tuple(trigger for trigger in partition.triggers if trigger.parent not in gone)
-        partition = await _put(ddl, replace(partition, foreign_keys=keys, triggers=triggers))
+        partition = await ddl.revise(partition, foreign_keys=keys, triggers=triggers)
     known = set() if before is None else {*_parts(before), *(index.id for index in before.indexes)}
     for check in table.checks:
         if check.oid not in known:
@@ -353,12 +331,6 @@ def _parts(table: Table) -> set[int]:
     return found | {key.oid for key in table.foreign_keys} | {trigger.oid for trigger in table.triggers}
 
 
-async def _put(ddl: Ddl, table: Table) -> Table:
-    table = replace(table, version=table.version + 1)
-    await ddl.put(table)
-    return table
-
-
 async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
     own = next((index for index in partition.indexes if index.parent == gone.id), None)
     return partition if own is None else await drop_key(ddl, partition, own)
@@ -373,7 +345,7 @@ async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) 
     made = replace(check, oid=await ddl.new_oid())
     if check.validated:
         await verify_check(ddl, partition, made)
-    return await _put(ddl, replace(partition, checks=(*partition.checks, made)))
+    return await ddl.revise(partition, checks=(*partition.checks, made))
 
 
 async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool, joins: bool) -> Table:
@@ -384,11 +356,11 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
     )
     own = next(usable, None)
     if own is None and index.constraint and not index.exclusion:
-        partition = await add_key(ddl, partition, _key_definition(table, index))
+        partition = await add_key(ddl, partition, key_like(table, index))
         own = _matching_indexes(table, partition, index)[-1]
     if own is not None:
         indexes = tuple(replace(own, parent=index.id) if known.id == own.id else known for known in partition.indexes)
-        return await _put(ddl, replace(partition, indexes=indexes))
+        return await ddl.revise(partition, indexes=indexes)
     oid = TableId(await ddl.new_oid())
     columns, include = _columns_for(table, partition, index)
     names = index_names(ddl.catalog, partition, columns, "excl" if index.exclusion else "idx", include)
@@ -398,7 +370,7 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
     if index.exclusion:
         made = replace(made, constraint_oid=await ddl.new_oid())
     if empty:
-        return await _put(ddl, build.with_index(partition, made))
+        return await ddl.revise(build.with_index(partition, made))
     return await (build_exclusion if index.exclusion else build_index)(ddl, build.with_index(partition, made), made)
 
 
@@ -443,23 +415,22 @@ async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: Forei
         alike = replace(own, oid=key.oid, name=key.name, validated=key.validated) == wanted
         if alike and (own.validated or not own.enforced):
             keys = tuple(replace(own, parent=key.oid) if other is own else other for other in partition.foreign_keys)
-            return await _put(ddl, replace(partition, foreign_keys=keys))
+            return await ddl.revise(partition, foreign_keys=keys)
     name = key.name
     if name in (taken := partition.constraint_names()):
         names = {column.id: column.name for column in partition.columns}
         choices = object_names(partition.name, "_".join(names[attnum] for attnum in columns), "fkey")
         name = next(choice for choice in choices if choice not in taken)
     made = replace(wanted, oid=await ddl.new_oid(), name=name, parent=key.oid)
-    target = ddl.catalog.table_by_id(key.target)
-    assert target is not None, "a referenced table cannot be dropped alone"
+    target = ddl.existing_table(key.target)  # a referenced table cannot be dropped alone
     if key.validated and not empty:
         await keep_referenced(ddl, target)
-        await verify_foreign_key(ddl, partition, made, _now(ddl, target))
-    partition = await _put(ddl, replace(partition, foreign_keys=(*partition.foreign_keys, made)))
-    target = _now(ddl, target)
+        await verify_foreign_key(ddl, partition, made, ddl.existing_table(target.id))
+    partition = await ddl.revise(partition, foreign_keys=(*partition.foreign_keys, made))
+    target = ddl.existing_table(target.id)
     if partition.id not in target.referenced_by:
-        await _put(ddl, replace(target, referenced_by=(*target.referenced_by, partition.id)))
-    return _now(ddl, partition)
+        await ddl.revise(target, referenced_by=(*target.referenced_by, partition.id))
+    return ddl.existing_table(partition.id)
 
 
 async def _with_trigger(ddl: Ddl, table: Table, partition: Table, trigger: Trigger) -> Table:
@@ -468,4 +439,4 @@ async def _with_trigger(ddl: Ddl, table: Table, partition: Table, trigger: Trigg
     ids = attnums_in(table, partition)
     columns = tuple(ids[attnum] for attnum in trigger.columns)
     made = replace(trigger, oid=await ddl.new_oid(), columns=columns, parent=trigger.oid, comment=None)
-    return await _put(ddl, replace(partition, triggers=(*partition.triggers, made)))
+    return await ddl.revise(partition, triggers=(*partition.triggers, made))

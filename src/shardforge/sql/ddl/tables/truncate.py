@@ -28,7 +28,6 @@ async def truncate(ddl: Ddl, node: Node) -> str:
     tables: dict[int, Table] = {}
     for item in node["relations"]:
         found = find_table(ddl, item["RangeVar"])
-        assert found is not None, "a missing table is an error here"
         if found.query is not None:
             raise QueryError(f'"{found.name}" is not a table', "42809")
         if found.partitioning is not None and not item["RangeVar"].get("inh"):

@@ -9,8 +9,6 @@ from collections.abc import Iterable
 from itertools import zip_longest
 from typing import Final
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import CompositeType, Table, fields_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -73,17 +71,11 @@ async def add_type(ddl: Ddl, table: Table, command: Node) -> Table:
         else:
             continue
         raise QueryError(f"table {problem}", "42804")
-    return await _put(ddl, table, found.id)
+    return await ddl.revise(table, of_type=found.id)
 
 
 async def drop_type(ddl: Ddl, table: Table, command: Node) -> Table:
     """ALTER TABLE ... NOT OF. Raises: 42809."""
     if not table.of_type:
         raise QueryError(f'"{table.name}" is not a typed table', "42809")
-    return await _put(ddl, table, 0)
-
-
-async def _put(ddl: Ddl, table: Table, of_type: int) -> Table:
-    changed = replace(table, of_type=of_type, version=table.version + 1)
-    await ddl.put(changed)
-    return changed
+    return await ddl.revise(table, of_type=0)

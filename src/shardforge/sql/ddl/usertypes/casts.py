@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
@@ -56,7 +54,7 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
         _check_same_form(ddl, source, target)
     made = Cast(await ddl.new_oid(), source, target, _CONTEXTS[node["context"]], method)
     with ddl.permitted():
-        await ddl.put(replace(routine, casts=(*routine.casts, made), version=routine.version + 1))
+        await ddl.revise(routine, casts=(*routine.casts, made))
     return "CREATE CAST"
 
 
@@ -137,4 +135,4 @@ async def drop_casts_of(ddl: Ddl, types: list[UserType]) -> None:
 async def _without(ddl: Ddl, routine: Routine, oids: set[int]) -> None:
     casts = tuple(cast for cast in routine.casts if cast.oid not in oids)
     with ddl.permitted():
-        await ddl.put(replace(routine, casts=casts, version=routine.version + 1))
+        await ddl.revise(routine, casts=casts)

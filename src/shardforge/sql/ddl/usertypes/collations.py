@@ -117,5 +117,5 @@ async def refresh_version(ddl: Ddl, node: Node) -> str:
         ddl.notice("version has not changed")
     else:
         ddl.notice(f"changing version from {found.library or 'NULL'} to {now}")
-        await ddl.put(replace(found, library=now, version=found.version + 1))
+        await ddl.revise(found, library=now)
     return "ALTER COLLATION"

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import (
     DOMAIN_OIDS,
@@ -194,7 +192,7 @@ async def rename_type(ddl: Ddl, names: Sequence[str], name: str, kind: type[Kind
     assert schema is not None, "a type's schema exists while the type does"
     _ensure_free(ddl, schema, name)
     refuse_viewed(ddl, found, found.name, f'renaming type "{found.name}"')
-    await ddl.put(replace(found, name=name, version=found.version + 1))
+    await ddl.revise(found, name=name)
 
 
 async def move_type(ddl: Ddl, names: Sequence[str], schema_name: str, kind: type[Kind] | None = None) -> None:
@@ -208,16 +206,16 @@ async def move_type(ddl: Ddl, names: Sequence[str], schema_name: str, kind: type
     if ddl.catalog.user_type(schema.name, found.name):
         raise QueryError(f'type "{found.name}" already exists in schema "{schema.name}"', "42710")
     refuse_viewed(ddl, found, found.name, f'moving type "{found.name}" to another schema')
-    await ddl.put(replace(found, schema_id=schema.id, version=found.version + 1))
+    await ddl.revise(found, schema_id=schema.id)
 
 
 async def own_type(ddl: Ddl, names: Sequence[str], owner: int, kind: type[Kind] | None = None) -> None:
     """ALTER TYPE or DOMAIN ... OWNER TO."""
     found: UserType = await altered_type(ddl, names, kind)
-    await ddl.put(replace(found, owner=owner, version=found.version + 1))
+    await ddl.revise(found, owner=owner)
 
 
 async def comment_on_type(ddl: Ddl, names: Sequence[str], text: str | None, kind: type[Kind] | None = None) -> None:
     """COMMENT ON TYPE or DOMAIN."""
     found: UserType = await altered_type(ddl, names, kind)
-    await ddl.put(replace(found, comment=text, version=found.version + 1))
+    await ddl.revise(found, comment=text)

@@ -91,7 +91,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
 
 async def _change_attributes(ddl: Ddl, found: CompositeType, columns: tuple[Column, ...]) -> None:
     async with values_follow(ddl, found, columns):
-        await ddl.put(replace(found, columns=columns, version=found.version + 1))
+        await ddl.revise(found, columns=columns)
 
 
 async def rename_attribute(

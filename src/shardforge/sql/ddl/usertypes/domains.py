@@ -182,7 +182,7 @@ async def rename_domain_constraint(ddl: Ddl, names: list[str], old: str, new: st
     if any(check.name == new for check in domain.checks):
         raise QueryError(f'constraint "{new}" for domain {domain.name} already exists', "42710")
     checks = tuple(replace(c, name=new) if c is renamed else c for c in domain.checks)
-    await ddl.put(replace(domain, checks=checks, version=domain.version + 1))
+    await ddl.revise(domain, checks=checks)
 
 
 async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, text: str | None) -> None:
@@ -192,7 +192,7 @@ async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, te
     comments = {key: value for key, value in domain.constraint_comments.items() if key != oid}
     if text is not None:
         comments[oid] = text
-    await ddl.put(replace(domain, constraint_comments=comments, version=domain.version + 1))
+    await ddl.revise(domain, constraint_comments=comments)
 
 
 # ---- rows that are there -------------------------------------------------------------------------
@@ -222,7 +222,7 @@ async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
             value = _value(column)
             holds = rewrite(bound, partial(_instead, value))
             await _verify_rows(ddl, table, column, holds, "values that violate the new constraint", "23514")
-        await ddl.put(replace(table, version=table.version + 1))
+        await ddl.revise(table)
 
 
 def _instead(value: tree.ColumnRef, part: tree.Expression) -> tree.ColumnRef | None:

@@ -86,7 +86,7 @@ async def alter_enum(ddl: Ddl, node: Node) -> str:
         place, order = place_of(enum, neighbor, after=after)
         added = EnumLabel(await ddl.new_oid(), text, order)
         labels = (*enum.labels[:place], added, *enum.labels[place:])
-    await ddl.put(replace(enum, labels=labels, version=enum.version + 1))
+    await ddl.revise(enum, labels=labels)
     return "ALTER TYPE"
 
 

@@ -107,7 +107,7 @@ async def alter_configuration(ddl: Ddl, node: Node) -> str:
                 raise _mapped(found, token)
             known[token] = dictionaries
     mappings = tuple(SearchMapping(token, used) for token, used in sorted(known.items()) if used)
-    await ddl.put(replace(found, mappings=mappings, version=found.version + 1))
+    await ddl.revise(found, mappings=mappings)
     return "ALTER TEXT SEARCH CONFIGURATION"
 
 
@@ -209,5 +209,5 @@ async def alter_dictionary(ddl: Ddl, node: Node) -> str:
             options.append((option["defname"], option_text(option["arg"])))
     files = await _files(ddl, tuple(options))
     dictionary((found.template, tuple(options), files))
-    await ddl.put(replace(found, options=tuple(options), files=files, version=found.version + 1))
+    await ddl.revise(found, options=tuple(options), files=files)
     return "ALTER TEXT SEARCH DICTIONARY"

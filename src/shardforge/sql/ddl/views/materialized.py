@@ -12,8 +12,6 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.descriptors import Index, Table, View
@@ -68,9 +66,7 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
         depends_on_types=types_used(bound, text),
         depends_on_routines=routines_used(bound),
     )
-    table = replace(table, query=view, populated=False, version=table.version + 1)
-    await ddl.put(table)
-    return table
+    return await ddl.revise(table, query=view, populated=False)
 
 
 async def begin_refresh(ddl: Ddl, node: Node) -> Table:
@@ -110,9 +106,7 @@ def _identifies_rows(index: Index) -> bool:
 
 async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
     """Whether the view can be read."""
-    changed = replace(table, populated=populated, version=table.version + 1)
-    await ddl.put(changed)
-    return changed
+    return await ddl.revise(table, populated=populated)
 
 
 async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:

@@ -478,10 +478,9 @@ class DependentViews:
             if ddl.catalog.routines.get(routine.id) is None:
                 continue  # it went with what it used
             source = source_of(routine, [_resolved(ddl, statement) for statement in statements])
-            await ddl.put(msgspec.structs.replace(routine, source=source, version=routine.version + 1))
+            await ddl.revise(routine, source=source)
         for table_id, oid, place, query, uses in self._policies:
-            table = ddl.catalog.table_by_id(table_id)
-            assert table is not None, "it is locked"
+            table = ddl.existing_table(table_id)
             policies = tuple(
                 msgspec.structs.replace(
                     policy, **{place: _renewed(ddl, getattr(policy, place), query, uses, [UNNAMED])}
@@ -491,7 +490,7 @@ class DependentViews:
                 for policy in table.policies
             )
             if policies != table.policies:
-                await ddl.put(msgspec.structs.replace(table, policies=policies, version=table.version + 1))
+                await ddl.revise(table, policies=policies)
         await self._rules.renew(ddl)  # the last: they are kept in the views and tables written above
 
 

@@ -124,7 +124,7 @@ def _check(relation: Relation, actions: list[Node], *, conditional: bool, instea
 
 
 async def _put(ddl: Ddl, relation: Relation, rules: Sequence[Rule]) -> None:
-    await ddl.put(replace(relation, rules=tuple(rules), version=relation.version + 1))
+    await ddl.revise(relation, rules=tuple(rules))
 
 
 # ---- what a rule's text means --------------------------------------------------------------------
@@ -460,6 +460,4 @@ async def enable_rule(ddl: Ddl, table: Table, command: Node) -> Table:
     """ALTER TABLE ... {ENABLE | DISABLE} RULE."""
     old = _named(table, command["name"])
     await _change(ddl, table, old, replace(old, enabled=ENABLED[command["subtype"]]))
-    now = ddl.catalog.table_by_id(table.id)
-    assert now is not None, "the table is locked"
-    return now
+    return ddl.existing_table(table.id)
