@@ -20,7 +20,6 @@ Pair = tuple[bytes, bytes]
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None removes the key."""
 
-EngineName = Literal["rocksdb", "memory"]
 Compression = Literal["none", "lz4", "zstd", "snappy"]
 
 

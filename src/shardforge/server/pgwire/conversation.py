@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.scheduler import fast_paths, yielding
@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
     from shardforge.server.pgwire.greeting import Greeting
 
-T = TypeVar("T")
 
 UNDER_WAY: Final = -1
 """In place of the position in the output at which a statement's answers end."""

@@ -226,7 +226,6 @@ class Scope:
         "resolve_unknowns",
         "shared",
         "srf_forbidden",
-        "targets_allow_srf",
         "windows",
     )
 
@@ -252,7 +251,6 @@ class Scope:
         self.has_srf = False
         self.hidden: set[str] = set()
         """Names of FROM items that an aliased join hides."""
-        self.targets_allow_srf = False
         self.srf_forbidden = ""
         self.resolve_unknowns = True
 

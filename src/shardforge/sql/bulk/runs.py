@@ -7,9 +7,10 @@ engine links overlapping files. So `seen` looks over all of them for a key that 
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -126,21 +127,9 @@ def _cut(keys: pa.Array, boundaries: Sequence[bytes]) -> Iterator[tuple[int, int
     """Where sorted keys lie between ascending boundaries."""
     start = 0
     for boundary in boundaries:
-        end = start + _below(keys[start:], boundary)
+        end = bisect_left(keys, boundary, start, key=lambda key: key.as_py())
         if end > start:
             yield start, end
         start = end
     if start < len(keys):
         yield start, len(keys)
-
-
-def _below(keys: Any, boundary: bytes) -> int:
-    """How many of the sorted keys are below the boundary."""
-    low, high = 0, len(keys)
-    while low < high:
-        middle = (low + high) // 2
-        if keys[middle].as_py() < boundary:
-            low = middle + 1
-        else:
-            high = middle
-    return low

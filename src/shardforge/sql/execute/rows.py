@@ -12,6 +12,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression
+from shardforge.sql.execute.expressions.core import offset_of
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.partitions import MayHold
@@ -99,7 +100,7 @@ def filter_function(condition: Expression, layout: Layout) -> RowsFunction:
 
 def row_function(outputs: Sequence[Expression], layout: Layout) -> Function:
     """(row, ctx) -> the tuple of the outputs' values."""
-    offsets = [_offset(output, layout) for output in outputs]
+    offsets = [offset_of(output, layout) for output in outputs]
     if offsets and None not in offsets:
         picked = [offset for offset in offsets if offset is not None]
         if len(picked) == 1:
@@ -116,7 +117,7 @@ def row_function(outputs: Sequence[Expression], layout: Layout) -> Function:
 
 def project_function(outputs: Sequence[Expression], layout: Layout) -> RowsFunction:
     """Rows -> rows of the outputs' values."""
-    offsets = [_offset(output, layout) for output in outputs]
+    offsets = [offset_of(output, layout) for output in outputs]
     if len(offsets) > 1 and None not in offsets:
         pick = itemgetter(*[offset for offset in offsets if offset is not None])
         return lambda rows, ctx: list(map(pick, rows))
@@ -142,18 +143,12 @@ def _behind_constant(constant: Any, offsets: list[int]) -> RowsFunction:
 
 def values_function(expression: Expression, layout: Layout) -> Callable[[Sequence[Row], Any], list[Any]]:
     """(rows, ctx) -> the expression's value for each."""
-    offset = _offset(expression, layout)
+    offset = offset_of(expression, layout)
     if offset is not None:
         pick = itemgetter(offset)
         return lambda rows, ctx: list(map(pick, rows))
     function = compile_expression(expression, layout)
     return lambda rows, ctx: [function(row, ctx) for part in parts(rows) for row in part]
-
-
-def _offset(expression: Expression, layout: Layout) -> int | None:
-    while isinstance(expression, tree.Relabel):
-        expression = expression.arg
-    return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None
 
 
 def is_narrow(oid: int) -> bool:
@@ -166,7 +161,7 @@ def key_takes_room(key: Expression, layout: Layout) -> bool:
     """Whether what rows are compared by may be large, and is no part of the row."""
     if not key.type or is_narrow(key.type):
         return False
-    return _offset(key, layout) is None or sort_key(key.type) is not None
+    return offset_of(key, layout) is None or sort_key(key.type) is not None
 
 
 def key_function(keys: Sequence[Expression], layout: Layout) -> Callable[[Row, Any], tuple[Any, ...]]:
@@ -187,7 +182,7 @@ def _transformed(function: Function, transform: Callable[[Any], Any]) -> Functio
 
 def join_keys_function(keys: Sequence[Expression], layout: Layout) -> Callable[[list[Row], Any], list[Any]]:
     """(rows, ctx) -> their hashable keys, None where a part is NULL: such a row joins nothing."""
-    offsets = [_offset(key, layout) for key in keys]
+    offsets = [offset_of(key, layout) for key in keys]
     if None not in offsets and not any(sort_key(key.type) for key in keys):
         pick = itemgetter(*[offset for offset in offsets if offset is not None])
         if len(keys) == 1:

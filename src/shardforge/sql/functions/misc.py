@@ -16,6 +16,7 @@ from shardforge.sql.functions.numbers.integers import out_of_range
 from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_div_trunc
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.interval_text import truncated
 from shardforge.sql.types.numeric import EXACT, parse_numeric
 from shardforge.sql.types.registry import format_type, send_function, type_by_oid
 from shardforge.sql.types.tokens import TokenPattern, group_of
@@ -95,15 +96,11 @@ def pg_size_pretty(size: int) -> str:
     """Bytes in the largest unit that leaves at least 10 of it."""
     index = 0
     while index < len(_UNITS) - 1 and abs(size) >= _unit_limit(index):
-        size = int(_truncated(size, 1 << _shift(index)))
+        size = int(truncated(size, 1 << _shift(index)))
         index += 1
     if index:
-        size = _truncated(size + (1 if size >= 0 else -1), 2)
+        size = truncated(size + (1 if size >= 0 else -1), 2)
     return f"{size} {_UNITS[index][0]}"
-
-
-def _truncated(a: int, b: int) -> int:
-    return a // b if a >= 0 else -(-a // b)
 
 
 @implements("pg_size_pretty_numeric")

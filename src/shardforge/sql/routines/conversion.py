@@ -5,9 +5,9 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_cast_value, convert_va
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, coerce_typmod
@@ -19,8 +19,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import is_row_type, output_function
 from shardforge.sql.types.values import Record
-
-Convert: TypeAlias = Callable[[Any, EvalContext], Any]
 
 
 class Given:

@@ -14,7 +14,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, plain
-from shardforge.sql.types.strings import same
+from shardforge.sql.types.strings import length_typmod_in, same
 
 LENGTH_MAX = 83_886_080
 _NOT_BINARY = re.compile("[^01]")
@@ -67,19 +67,6 @@ def _send(value: str) -> bytes:
     return struct.pack("!i", len(value)) + bits_to_bytes(value)
 
 
-def _typmod_in(name: str) -> Callable[[list[int]], int]:
-    def read(numbers: list[int]) -> int:
-        if len(numbers) != 1:
-            raise QueryError("invalid type modifier", "22023")
-        if numbers[0] < 1:
-            raise QueryError(f"length for type {name} must be at least 1", "22023")
-        if numbers[0] > LENGTH_MAX:
-            raise QueryError(f"length for type {name} cannot exceed {LENGTH_MAX}", "22023")
-        return numbers[0]
-
-    return read
-
-
 def bit_coercion(length: int, explicit: bool) -> Coercion:
     """Exactly so many bits: an explicit cast cuts or fills on the right."""
 
@@ -114,7 +101,7 @@ def _codec(oid: int, name: str, coercion: Callable[[int, bool], Coercion]) -> Co
         plain(_receive),
         plain(_send),
         coercion=coercion,
-        typmod_in=_typmod_in(name),
+        typmod_in=length_typmod_in(name, LENGTH_MAX),
         typmod_out=lambda typmod: f"({typmod})",
     )
 

@@ -30,7 +30,6 @@ from shardforge.sql.types.values import Multirange, Range
 EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
 _LOWER, _UPPER = LOWER_INC | LOWER_INF, UPPER_INC | UPPER_INF
 EMPTY: Final = Range(EMPTY_FLAG, None, None)
-NOTHING: Final[Multirange] = ()
 
 Place: TypeAlias = tuple[Any, ...]
 _FIRST: Final[Place] = (0,)

@@ -27,15 +27,17 @@ def same(text: str) -> str:
 # ---------------------------------------------------------------- lengths
 
 
-def _length_typmod_in(name: str) -> Callable[[list[int]], int]:
+def length_typmod_in(name: str, length_max: int, header: int = 0) -> Callable[[list[int]], int]:
+    """The function that reads the length of a type, as in `varchar(20)`. Its typmod is the length plus `header`."""
+
     def typmod_in(numbers: list[int]) -> int:
         if len(numbers) != 1:
             raise QueryError("invalid type modifier", "22023")
         if numbers[0] < 1:
             raise QueryError(f"length for type {name} must be at least 1", "22023")
-        if numbers[0] > LENGTH_MAX:
-            raise QueryError(f"length for type {name} cannot exceed {LENGTH_MAX}", "22023")
-        return numbers[0] + 4
+        if numbers[0] > length_max:
+            raise QueryError(f"length for type {name} cannot exceed {length_max}", "22023")
+        return numbers[0] + header
 
     return typmod_in
 
@@ -145,7 +147,7 @@ CODECS = (
         text_receiver,
         text_sender,
         coercion=varchar_coercion,
-        typmod_in=_length_typmod_in("varchar"),
+        typmod_in=length_typmod_in("varchar", LENGTH_MAX, header=4),
         typmod_out=_length_typmod_out,
     ),
     Codec(
@@ -156,7 +158,7 @@ CODECS = (
         text_sender,
         sort_key=bpchar_sort_key,
         coercion=bpchar_coercion,
-        typmod_in=_length_typmod_in("char"),
+        typmod_in=length_typmod_in("char", LENGTH_MAX, header=4),
         typmod_out=_length_typmod_out,
     ),
     Codec(

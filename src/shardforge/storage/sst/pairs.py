@@ -6,6 +6,7 @@ A block holds its pairs one after the other. Each key leaves out what it has in 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -50,14 +51,7 @@ class Pairs(NamedTuple):
 
     def below(self, key: bytes) -> int:
         """How many have smaller keys."""
-        low, high, keys = 0, len(self.keys), self.keys
-        while low < high:
-            middle = (low + high) // 2
-            if keys[middle].as_py() < key:
-                low = middle + 1
-            else:
-                high = middle
-        return low
+        return bisect_left(self.keys, key, key=lambda stored: stored.as_py())
 
 
 def pairs_of(pairs: Sequence[Pair]) -> Pairs:

@@ -12,6 +12,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.datetime.timezone import timezone_setting
 from tests.golden.calls import Settings, call, context
+from tests.inprocess import run, running_node, session_of
 from tests.paths import ROOT
 
 NOON = 760_017_600_000_000  # 2024-01-31 12:00 UTC
@@ -25,15 +26,24 @@ def text(oid: int, value: object, settings: Settings) -> str:
     return types.output_function(oid, settings)(value)
 
 
-def test_current_values_follow_the_session_zone() -> None:
+def test_now_is_shown_in_the_session_zone() -> None:
     ctx = context(Settings("America/New_York"), NOON)
     settings = Settings("America/New_York")
     assert text(oids.TIMESTAMPTZ, make.now(ctx), settings) == "2024-01-31 07:00:00-05"
-    assert text(oids.DATE, make.current_date(ctx), settings) == "2024-01-31"
-    assert text(oids.TIMESTAMP, make.localtimestamp(ctx), settings) == "2024-01-31 07:00:00"
-    assert text(oids.TIME, make.localtime(ctx), settings) == "07:00:00"
-    assert text(oids.TIMETZ, make.current_time(ctx), settings) == "07:00:00-05"
-    assert text(oids.TIMESTAMPTZ, make.current_timestamp(ctx, 0), settings).endswith("07:00:00-05")
+
+
+@pytest.mark.parametrize(("zone", "hours"), [("Etc/GMT-14", 14), ("Etc/GMT+12", -12)])
+async def test_current_values_follow_the_session_zone(zone: str, hours: int) -> None:
+    """At any time of day, one of the two zones has another date than UTC."""
+    query = f"""
+        SELECT current_date = wall::date, localtimestamp = wall, localtime = wall::time,
+            current_time::time = wall::time, date_part('timezone_hour', current_time) = {hours},
+            current_timestamp(0) = now()::timestamptz(0)
+        FROM (SELECT now() AT TIME ZONE 'UTC' + interval '{hours} hours') t (wall)"""
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, f"SET timezone = '{zone}'")
+        assert await run(session, query) == [(True,) * 6]
 
 
 @pytest.mark.parametrize(

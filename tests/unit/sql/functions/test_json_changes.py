@@ -9,13 +9,14 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates.plain import aggregate
-from shardforge.sql.functions.json import binary, binary_change
+from shardforge.sql.functions.json import binary_change
 from shardforge.sql.functions.json import build as json_build
 from shardforge.sql.functions.json.record import Column, record_reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.json.codecs import parse_jsonb
 from shardforge.sql.types.values import Array, Jsonb, Record
 from tests.golden.calls import Settings, context
+from tests.inprocess import run, running_node, session_of
 
 CTX = context(Settings())
 
@@ -66,6 +67,12 @@ def test_paths_read_keys_and_positions() -> None:
     assert binary.extract_path(value, Array(["a", "1"])) == Jsonb(Decimal(2))
     assert binary.extract_path(value, Array(["a", "x"])) is None
     assert binary.extract_path(value, Array(["a", None])) is None
+
+
+async def test_subscripts_read_keys_and_positions() -> None:
+    async with running_node() as node:
+        query = """SELECT j['a']['1'], j['a']['x'], (NULL::jsonb)['a'] FROM (SELECT '{"a": [1, 2]}'::jsonb) t (j)"""
+        assert await run(session_of(node), query) == [(Jsonb(Decimal(2)), None, None)]
 
 
 def aggregated(name: str, arg_types: tuple[int, ...], rows: list[tuple[Any, ...]]) -> Any:

@@ -114,7 +114,6 @@ class _Solution:
         self.ranges: dict[bool, int] = {}
         """The range type for anycompatiblerange (True) and for anyrange (False)."""
         self._non_array = self._enum = False
-        self._unknowns = False
         self._solve_elements(actual, declared)
         self._solve_compatible(actual, declared)
 
@@ -132,8 +131,8 @@ class _Solution:
             self._non_array |= wanted == oids.ANYNONARRAY
             self._enum |= wanted == oids.ANYENUM
             if given == oids.UNKNOWN:
-                self._unknowns = True
-            elif wanted == oids.ANYARRAY:
+                continue
+            if wanted == oids.ANYARRAY:
                 self._agree("anyarray", self.array, given)
                 self.array = given
             else:

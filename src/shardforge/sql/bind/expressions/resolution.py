@@ -196,14 +196,6 @@ def choose_operator(
     return AMBIGUOUS if best is None else best.row
 
 
-@lru_cache(maxsize=1024)
-def comparison(left: int, right: int, strategy: int) -> pgdata.OperatorRow | None:
-    """The btree operator of a strategy (1 to 5: < <= = >= >) that the types' `=` or `<` resolve to."""
-    name = ("<", "<=", "=", ">=", ">")[strategy - 1]
-    found = resolve_operator(name, left, right)
-    return found if isinstance(found, pgdata.OperatorRow) else None
-
-
 # ---------------------------------------------------------------- functions
 
 

@@ -13,7 +13,7 @@ from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.expressions import common_forms
-from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
+from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles, offset_of
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Implementation, implementation
 from shardforge.sql.functions.routines import Use, stored_routine
@@ -160,9 +160,9 @@ def _strict2(
     layout: Layout,
 ) -> Function:
     """A strict function of two arguments, with the commonest shapes spelled out."""
-    offset = _offset(left_expression, layout)
+    offset = offset_of(left_expression, layout)
     if offset is not None:
-        other = _offset(right_expression, layout)
+        other = offset_of(right_expression, layout)
         if other is not None:
             return common_forms.of_columns(call, offset, other)
         if isinstance(right_expression, tree.Const) and right_expression.value is not None:
@@ -170,12 +170,6 @@ def _strict2(
         if isinstance(right_expression, tree.Param):
             return common_forms.of_column_and_parameter(call, offset, right_expression.index)
     return common_forms.strict2(call, left, right)
-
-
-def _offset(expression: Expression, layout: Layout) -> int | None:
-    while isinstance(expression, tree.Relabel):
-        expression = expression.arg
-    return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None
 
 
 # ---------------------------------------------------------------- made of comparisons

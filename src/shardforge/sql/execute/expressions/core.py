@@ -70,6 +70,13 @@ def layout_of(columns: tuple[ColumnId, ...]) -> dict[ColumnId, int]:
     return {column: offset for offset, column in enumerate(columns)}
 
 
+def offset_of(expression: Expression, layout: Layout) -> int | None:
+    """Where the value of an expression lies in the row, if the expression is just one of the row's columns."""
+    while isinstance(expression, tree.Relabel):
+        expression = expression.arg
+    return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None
+
+
 @compiles(tree.Const)
 def _const(expression: tree.Const, layout: Layout) -> Function:
     return common_forms.constant(expression.value)

@@ -15,7 +15,7 @@ from shardforge.sql.execute.expressions.core import (
     compile_optional,
     compiles,
 )
-from shardforge.sql.functions.arrays.basic import build_nested, slice_array
+from shardforge.sql.functions.arrays.basic import build_nested, slice_array, subscript
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import (
     coercion,
@@ -119,28 +119,7 @@ def _subscript(expression: tree.Subscript, layout: Layout) -> Function:
     if expression.is_slice:
         return _slice(arg, pairs)
     indexes = [upper for _, upper in pairs if upper is not None]
-
-    def element(row: Any, ctx: Any) -> Any:
-        value = arg(row, ctx)
-        at = [index(row, ctx) for index in indexes]
-        if value is None or None in at:
-            return None
-        return _element(value, at)
-
-    return element
-
-
-def _element(value: Any, at: list[int]) -> Any:
-    if not isinstance(value, Array):  # a vector, or a geometric value: they count from 0
-        return value[at[0]] if len(at) == 1 and 0 <= at[0] < len(value) else None
-    if len(at) != len(value.dims):
-        return None
-    offset = 0
-    for index, size, lower in zip(at, value.dims, value.lower, strict=True):
-        if not lower <= index < lower + size:
-            return None
-        offset = offset * size + index - lower
-    return value.elements[offset]
+    return lambda row, ctx: subscript(arg(row, ctx), [index(row, ctx) for index in indexes])
 
 
 def _slice(arg: Function, pairs: list[tuple[Function | None, Function | None]]) -> Function:

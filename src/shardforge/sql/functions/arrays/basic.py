@@ -56,16 +56,20 @@ def _stack(arrays: Sequence[Array]) -> Array:
 # Subscripts -----------------------------------------------------------------------------------------
 
 
-def subscript(array: Array | None, indices: Sequence[int | None]) -> Any:
+def subscript(value: Any, indices: Sequence[Any]) -> Any:
     """array[i][j]...: NULL outside the bounds, or with the wrong number of subscripts."""
-    if array is None or len(indices) != len(array.dims):
+    if value is None or None in indices:
+        return None
+    if not isinstance(value, Array):  # a vector, or a geometric value: they count from 0
+        return value[indices[0]] if len(indices) == 1 and 0 <= indices[0] < len(value) else None
+    if len(indices) != len(value.dims):
         return None
     position = 0
-    for index, lower, size in zip(indices, array.lower, array.dims, strict=True):
-        if index is None or not lower <= index < lower + size:
+    for index, lower, size in zip(indices, value.lower, value.dims, strict=True):
+        if not lower <= index < lower + size:
             return None
         position = position * size + index - lower
-    return array.elements[position]
+    return value.elements[position]
 
 
 def slice_array(array: Array | None, bounds: Sequence[tuple[Bound, Bound]]) -> Array | None:

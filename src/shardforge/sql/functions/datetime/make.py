@@ -1,7 +1,7 @@
 """The current time in its many forms, and constructors such as make_date.
 
-`now()` is the transaction's start. `current_date` and the other values that SQL writes without parentheses are
-plain functions here, for the binder. Source: PostgreSQL 15, section 9.9.5 and table 9.33.
+`now()` is the transaction's start. The binder makes `current_date` and its kin from it by casts.
+Source: PostgreSQL 15, section 9.9.5 and table 9.33.
 """
 
 from __future__ import annotations
@@ -27,9 +27,7 @@ from shardforge.sql.types.datetime.calendar import (
     month_days,
 )
 from shardforge.sql.types.datetime.decode import decode_offset
-from shardforge.sql.types.datetime.text import apply_precision
 from shardforge.sql.types.datetime.tokens import DateTimeError, Problem
-from shardforge.sql.types.values import TimeTz
 
 
 @implements("now", context=True)
@@ -59,33 +57,6 @@ def timeofday(ctx: EvalContext) -> str:
         microseconds=local_of(zone, value)
     )
     return f"{local:%a %b %d %H:%M:%S.%f %Y} {zone.abbreviation_at(value)}"
-
-
-def current_timestamp(ctx: EvalContext, precision: int = -1) -> int:
-    """CURRENT_TIMESTAMP[(p)]."""
-    return apply_precision(precision, ctx.transaction_us)
-
-
-def localtimestamp(ctx: EvalContext, precision: int = -1) -> int:
-    """LOCALTIMESTAMP[(p)]."""
-    return apply_precision(precision, local_of(zone_of(ctx), ctx.transaction_us))
-
-
-def current_date(ctx: EvalContext) -> int:
-    """CURRENT_DATE."""
-    return local_of(zone_of(ctx), ctx.transaction_us) // USECS_PER_DAY
-
-
-def localtime(ctx: EvalContext, precision: int = -1) -> int:
-    """LOCALTIME[(p)]."""
-    time = local_of(zone_of(ctx), ctx.transaction_us) % USECS_PER_DAY
-    return apply_precision(precision, time)
-
-
-def current_time(ctx: EvalContext, precision: int = -1) -> TimeTz:
-    """CURRENT_TIME[(p)]."""
-    offset = zone_of(ctx).offset_at(ctx.transaction_us)
-    return TimeTz(localtime(ctx, precision), -offset)
 
 
 # Making ---------------------------------------------------------------------------------------------

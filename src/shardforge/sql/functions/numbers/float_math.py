@@ -33,28 +33,6 @@ implements("float8mul", "float48mul", "float84mul")(multiply)
 implements("float8div", "float48div", "float84div")(divide)
 
 
-def _single_result(function: Callable[[float, float], float]) -> Callable[[float, float], float]:
-    def compute(a: float, b: float) -> float:
-        wide = function(a, b)
-        result = single(wide)
-        if math.isinf(result) and not math.isinf(wide):
-            raise overflow()
-        if result == 0 and wide != 0:
-            raise underflow()
-        return result
-
-    return compute
-
-
-implements("float4pl")(_single_result(add))
-implements("float4mi")(_single_result(subtract))
-implements("float4mul")(_single_result(multiply))
-implements("float4div")(_single_result(divide))
-implements("float4um", "float8um")(operator.neg)
-implements("float4abs", "float8abs")(abs)
-implements("float4up", "float8up", "ftod")(operator.pos)
-
-
 @implements("dtof")
 def dtof(value: float) -> float:
     """double precision to real."""
@@ -64,6 +42,19 @@ def dtof(value: float) -> float:
     if result == 0 and value != 0:
         raise underflow()
     return result
+
+
+def _single_result(function: Callable[[float, float], float]) -> Callable[[float, float], float]:
+    return lambda a, b: dtof(function(a, b))
+
+
+implements("float4pl")(_single_result(add))
+implements("float4mi")(_single_result(subtract))
+implements("float4mul")(_single_result(multiply))
+implements("float4div")(_single_result(divide))
+implements("float4um", "float8um")(operator.neg)
+implements("float4abs", "float8abs")(abs)
+implements("float4up", "float8up", "ftod")(operator.pos)
 
 
 @implements("i2tof", "i4tof", "i8tof")

@@ -47,11 +47,6 @@ def _scale(wanted: int, *operands: Decimal) -> int:
     return min(max(wanted, 0, *(scale_of(operand) for operand in operands)), DISPLAY_SCALE_MAX)
 
 
-def _truncated_quotient(a: int, b: int) -> int:
-    """C's integer division."""
-    return a // b if a >= 0 else -(-a // b)
-
-
 def ln_weight(value: Decimal) -> int:
     """estimate_ln_dweight: about how many digits ln(value) has before the point."""
     if value <= 0:
@@ -90,7 +85,7 @@ def numeric_sqrt(value: Decimal) -> Decimal:
     if value.is_infinite():
         return value
     weight = value.adjusted() // 4 if value else 0
-    wanted = SIGNIFICANT_DIGITS_MIN - (_truncated_quotient((weight + 1) * 4, 2) - 1)
+    wanted = SIGNIFICANT_DIGITS_MIN - ((weight + 1) * 2 - 1)
     return square_root(value, _scale(wanted, value))
 
 

@@ -118,9 +118,6 @@ def _datetime(micros: int, epoch: datetime.datetime = _EPOCH) -> datetime.dateti
     return epoch + _MICROSECOND * micros
 
 
-UTC = FixedZone("UTC", 0, "UTC")
-
-
 @functools.lru_cache(maxsize=1)
 def zone_names() -> dict[str, str]:
     """Every name of the database: lower case -> as spelt."""
