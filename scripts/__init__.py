@@ -1,1 +1,1 @@
-"""The programs that the Makefile calls. They run in the project's root, and are no part of the package."""
+"""The programs that the Makefile calls, and `tables`. They run in the project's root, outside the package."""

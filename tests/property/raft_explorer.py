@@ -15,9 +15,9 @@ from typing import Any
 
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange, Transition
 from shardforge.raft.config import Config
-from shardforge.raft.memory_log import MemoryLogStorage
 from shardforge.raft.messages import ConfState, Entry, EntryKind, Message, MessageKind, Snapshot
 from shardforge.raft.rawnode import RawNode
+from tests.memory_log import MemoryLogStorage
 
 TICK_US = 1000
 ELECTION_TICKS = 4

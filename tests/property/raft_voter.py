@@ -14,11 +14,11 @@ from typing import Any
 import msgspec
 
 from shardforge.raft.config import Config
-from shardforge.raft.memory_log import MemoryLogStorage
 from shardforge.raft.messages import ConfState, EntryKind, Message, Snapshot
 from shardforge.raft.rawnode import RawNode
 from shardforge.raft.ready import Ready
 from shardforge.raft.state import Role
+from tests.memory_log import MemoryLogStorage
 
 BASE = 1
 NEVER = 1 << 20

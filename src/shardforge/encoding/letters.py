@@ -1,6 +1,6 @@
 """Classes of characters and their cases, as PostgreSQL 15 has them under C.UTF-8.
 
-They come from a table of Unicode 14 (`letters.tsv`, written by `sql/pgdata/export_letters.sql`), and not from the
+They come from a table of Unicode 14 (`letters.tsv`, written by `scripts/tables/letters.sql`), and not from the
 interpreter: keys and index entries depend on them, so every node must have the same. Digits are ASCII's; the digits of
 other scripts count as letters.
 Source: PostgreSQL 15, src/backend/regex/regc_pg_locale.c.

@@ -9,12 +9,12 @@ from pathlib import Path
 
 from shardforge.raft.confchange import ConfChange, Transition
 from shardforge.raft.config import NO_LIMIT, Config
-from shardforge.raft.memory_log import MemoryLogStorage
 from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Message, Snapshot
 from shardforge.raft.rawnode import RawNode
 from shardforge.raft.ready import Ready
 from tests.golden.raft import script
 from tests.golden.raft.script import Case
+from tests.memory_log import MemoryLogStorage
 
 _TRANSITIONS = {
     "auto": Transition.AUTO,

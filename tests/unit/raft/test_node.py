@@ -10,7 +10,6 @@ import pytest
 
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange, Transition
 from shardforge.raft.config import Config
-from shardforge.raft.memory_log import MemoryLogStorage
 from shardforge.raft.messages import (
     ConfState,
     Entry,
@@ -22,6 +21,7 @@ from shardforge.raft.messages import (
 )
 from shardforge.raft.rawnode import RawNode
 from shardforge.raft.state import HURRY_TICKS, Role
+from tests.memory_log import MemoryLogStorage
 
 TIMEOUT_US = 10_000
 START_US = 1_000_000

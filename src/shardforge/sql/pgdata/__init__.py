@@ -6,7 +6,7 @@ count, and a look-up by oid finds every row.
 The functions that PostgreSQL 16 to 18 added are the source `NEWER`. They lie in pg_catalog, but a name means one of
 them only if it means nothing else. So a program for 15 keeps its own `uuidv7`.
 
-`export.sql`, `export_extensions` and `export_newer` wrote the TSV files beside this module. Each file is read on first
+The programs in `scripts/tables` of the repository wrote the TSV files beside this module. Each file is read on first
 use, and a row is parsed only when it is looked up. Fields have PostgreSQL's column names. The data says what exists in
 PostgreSQL, not what is implemented here.
 """

@@ -1,6 +1,6 @@
-"""Adds what pgvector 0.8 has beyond 0.5.1 to the files of `export_extensions`, but for sparsevec.
+"""Adds what pgvector 0.8 has beyond 0.5.1 to the files of `extensions`, but for sparsevec.
 
-    EXTENSIONS_DSN="host=... dbname=scratch" python -m shardforge.sql.pgdata.export_vector
+    EXTENSIONS_DSN="host=... dbname=scratch" python -m scripts.tables.vector
 
 Stored definitions name objects by their oids. So an object that the files have keeps its oid, and the others get the
 next ones of `LATER_VECTOR_OIDS`.
@@ -14,8 +14,8 @@ from typing import Final
 
 import psycopg
 
+from scripts.tables.extensions import FOLDER, MEMBERS, METHODS, field_text, numbered, table_queries
 from shardforge.sql import pgdata
-from shardforge.sql.pgdata.export_extensions import HERE, MEMBERS, METHODS, field_text, numbered, table_queries
 
 _IDENTITIES: Final = {
     "pg_type": (1,),
@@ -32,7 +32,7 @@ _SPARSE: Final = "SELECT objid FROM pg_depend WHERE pg_describe_object(classid, 
 
 
 def _rows(table: str) -> list[list[str]]:
-    return [line.split("\t") for line in (HERE / f"extension_{table[3:]}.tsv").read_text("utf-8").splitlines()]
+    return [line.split("\t") for line in (FOLDER / f"extension_{table[3:]}.tsv").read_text("utf-8").splitlines()]
 
 
 def _renumbered(row: list[str], columns: tuple[int, ...], numbers: dict[int, int]) -> list[str]:
@@ -61,9 +61,9 @@ def main() -> None:
                     if key not in known:
                         added.add(int(row[0]))
             new = [_renumbered(row, columns, numbers) for row in rows if int(row[0]) in added]
-            with (HERE / f"extension_{table[3:]}.tsv").open("a", encoding="utf-8") as file:
+            with (FOLDER / f"extension_{table[3:]}.tsv").open("a", encoding="utf-8") as file:
                 file.writelines("\t".join(row) + "\n" for row in new)
-    listing, before = HERE / "extension.tsv", pgdata.extensions()["vector"].version
+    listing, before = FOLDER / "extension.tsv", pgdata.extensions()["vector"].version
     listing.write_text(listing.read_text("utf-8").replace(f"vector\t{before}", f"vector\t{version}"), "utf-8")
 
 

@@ -1,9 +1,10 @@
-"""Writes the table of `weights`, and the list of the locales that it serves, from this system's GNU C library.
+"""Writes the table of `sql.types.collation.weights`, and the list of the locales that it serves.
 
-    python -m shardforge.sql.types.collation.export FOLDER
+    python -m scripts.tables.collation FOLDER
 
-It needs the locale en_US.UTF-8 and the sources of all locales (Debian: locales). The files are named after the
-library's version. Indexes hold their bytes, so a table that has been released is never written again.
+It asks this system's GNU C library, and needs the locale en_US.UTF-8 and the sources of all locales (Debian: locales).
+The files are named after the library's version. Indexes hold their bytes, so a table that has been released is never
+written again.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Writes the functions, aggregates and casts that PostgreSQL 16 to 18 added, from a PostgreSQL 18 server.
 
-    NEWER_DSN="host=..." python -m shardforge.sql.pgdata.export_newer
+    NEWER_DSN="host=..." python -m scripts.tables.newer
 
-The files have the columns of those that `export.sql` writes, and then the version that added the row. A function that
+The files have the columns of those that `catalogs.sql` writes, and then the version that added the row. A function that
 got more parameters, or names for them, counts as a new one, because its old form stays.
 """
 
@@ -11,12 +11,12 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 from itertools import count
-from pathlib import Path
 from typing import Any, Final
 
 import psycopg
 
-HERE: Final = Path(__file__).parent
+from scripts.tables.extensions import FOLDER, QUERIES
+
 FIRST_SPARE_OID: Final = 8000
 """A row whose oid is taken in 15 is numbered from here. No release of PostgreSQL uses 8000 to 9999."""
 _FIRST_OIDS: Final = {16: 6107, 17: 6312, 18: 6347}
@@ -29,11 +29,11 @@ _NAME, _SOURCE, _KIND, _TYPES, _PARAMETERS = 1, 2, 4, 10, 13
 
 
 def _rows_of_15(table: str) -> list[list[str]]:
-    return [line.split("\t") for line in (HERE / f"pg_{table}.tsv").read_text("utf-8").splitlines()]
+    return [line.split("\t") for line in (FOLDER / f"pg_{table}.tsv").read_text("utf-8").splitlines()]
 
 
 def _rows_of_18(connection: psycopg.Connection[Any], table: str) -> Iterator[list[str]]:
-    query = (HERE / "export.sql").read_text("utf-8").split(f"\\o pg_{table}.tsv\n")[1].split(";\n")[0]
+    query = QUERIES.read_text("utf-8").split(f"\\o pg_{table}.tsv\n")[1].split(";\n")[0]
     result = connection.execute(query).pgresult
     assert result is not None, "a query has a result"
     for row in range(result.ntuples):
@@ -63,7 +63,7 @@ def _functions(rows: Iterable[list[str]], spare: Iterator[int]) -> Iterator[list
 
 def _write(table: str, rows: Iterable[list[str]]) -> None:
     lines = ["\t".join(row) + "\n" for row in sorted(rows, key=lambda row: int(row[0]))]
-    (HERE / f"newer_{table}.tsv").write_text("".join(lines), "utf-8")
+    (FOLDER / f"newer_{table}.tsv").write_text("".join(lines), "utf-8")
 
 
 def main() -> None:

@@ -1,5 +1,5 @@
--- Writes the tables of this package from a PostgreSQL 15 server:
---   psql -AtX -v ON_ERROR_STOP=1 -f export.sql
+-- Writes the tables of `shardforge.sql.pgdata` from a PostgreSQL 15 server:
+--   cd src/shardforge/sql/pgdata && psql -AtX -v ON_ERROR_STOP=1 -f ../../../../scripts/tables/catalogs.sql
 -- Fields are tab-separated; lists are comma-separated; argument names and defaults are joined by '|'.
 \pset fieldsep '\t'
 \o pg_type.tsv

@@ -1,4 +1,4 @@
-"""A log in memory: the storage of tests and of the simulator.
+"""A Raft log in memory, which the tests of the consensus core use as its storage.
 
 `copy` is what a crash leaves behind when it is taken at each sync. Invariant: entries are contiguous after the
 compacted base.

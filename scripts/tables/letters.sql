@@ -1,9 +1,9 @@
 -- Writes the table of `shardforge.letters` from a PostgreSQL 15 whose LC_CTYPE is C.UTF-8 of glibc 2.36 (Unicode 14):
---   psql -AtXq -v ON_ERROR_STOP=1 -f export_letters.sql
+--   psql -AtXq -v ON_ERROR_STOP=1 -f scripts/tables/letters.sql
 -- Stored keys depend on this table. Another version of Unicode would need a way to rebuild them.
 \pset fieldsep '\t'
 CREATE TEMP VIEW codes AS SELECT code FROM generate_series(1, 1114111) code WHERE code NOT BETWEEN 55296 AND 57343;
-\o ../../encoding/letters.tsv
+\o src/shardforge/encoding/letters.tsv
 SELECT name, (SELECT string_agg(to_hex(lower(run)) || '-' || to_hex(upper(run) - 1), ' ') FROM unnest(members) run)
 FROM (
     SELECT name, range_agg(int4range(code, code + 1)) AS members

@@ -1,11 +1,11 @@
 """Writes the tables of extensions from a PostgreSQL 15 server that has them, into an empty database of it.
 
-    EXTENSIONS_DSN="host=... dbname=scratch" python -m shardforge.sql.pgdata.export_extensions
+    EXTENSIONS_DSN="host=... dbname=scratch" python -m scripts.tables.extensions
 
-The files have the columns of those that `export.sql` writes. Objects get oids that are the same everywhere: each
+The files have the columns of those that `catalogs.sql` writes. Objects get oids that are the same everywhere: each
 extension has a range of its own in `extension.tsv`, in which they are numbered in the order in which it creates them.
 What only GiST and GIN call is left out. So are domains: functions have the type below.
-The server must have pgvector 0.5.1. Run `export_vector` afterwards.
+The server must have pgvector 0.5.1. Run `vector` afterwards.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from typing import Any, Final
 
 import psycopg
 
-HERE: Final = Path(__file__).parent
+from shardforge.sql import pgdata
+
+FOLDER: Final = Path(pgdata.__file__).parent
+QUERIES: Final = Path(__file__).with_name("catalogs.sql")
 FIRST: Final = {
     "citext": 14000,
     "hstore": 14300,
@@ -62,8 +65,8 @@ ORDER BY 1
 
 
 def table_queries() -> dict[str, tuple[str, tuple[int, ...]]]:
-    """File -> (its query as `export.sql` has it, over the objects in `members`; the columns that hold oids)."""
-    text = (HERE / "export.sql").read_text("utf-8")
+    """File -> (its query as `catalogs.sql` has it, over the objects in `members`; the columns that hold oids)."""
+    text = QUERIES.read_text("utf-8")
     queries = dict(part.split(".tsv\n", 1) for part in text.split("\\o ")[1:] if ".tsv\n" in part)
     oids = {
         "pg_type": (0, 9, 10),
@@ -111,7 +114,7 @@ def main() -> None:
                 (name,),
             ).fetchall()
             lines.append("\t".join(map(field_text, (first, name, *about))))
-        (HERE / "extension.tsv").write_text("\n".join(lines) + "\n", "utf-8")
+        (FOLDER / "extension.tsv").write_text("\n".join(lines) + "\n", "utf-8")
         domains = connection.execute("SELECT oid, typbasetype FROM pg_type WHERE typtype = 'd'")
         shown = numbers | {domain: numbers[base] for domain, base in domains if base in numbers}
         for table, (query, oids) in table_queries().items():
@@ -123,7 +126,7 @@ def main() -> None:
                 lines.append("\t".join(fields))
             if table == "pg_operator":
                 lines.append(L1_OPERATOR)
-            (HERE / f"extension_{table[3:]}.tsv").write_text("\n".join(lines) + "\n", "utf-8")
+            (FOLDER / f"extension_{table[3:]}.tsv").write_text("\n".join(lines) + "\n", "utf-8")
         _write_classes(connection, numbers)
         _write_accents(connection)
 
@@ -148,7 +151,7 @@ def _write_classes(connection: psycopg.Connection[Any], numbers: dict[int, int])
             fields[at] = numbered(fields[at], numbers)
         lines.append("\t".join(fields))
     lines.append(f"{FIRST_CLASS + len(lines)}\t{L1_CLASS}")
-    (HERE / "extension_opclass.tsv").write_text("\n".join(lines) + "\n", "utf-8")
+    (FOLDER / "extension_opclass.tsv").write_text("\n".join(lines) + "\n", "utf-8")
 
 
 def _write_accents(connection: psycopg.Connection[Any]) -> None:
@@ -156,7 +159,7 @@ def _write_accents(connection: psycopg.Connection[Any]) -> None:
         "SELECT chr(c), unaccent(chr(c)) FROM generate_series(128, 65535) c"
         " WHERE c NOT BETWEEN 55296 AND 57343 AND unaccent(chr(c)) <> chr(c)"
     )
-    (HERE / "unaccent.tsv").write_text("".join(f"{letter}\t{plain}\n" for letter, plain in rows), "utf-8")
+    (FOLDER / "unaccent.tsv").write_text("".join(f"{letter}\t{plain}\n" for letter, plain in rows), "utf-8")
 
 
 if __name__ == "__main__":
