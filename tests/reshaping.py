@@ -27,4 +27,4 @@ async def settled(store: Store) -> None:
     shards = await map_of(store)
     await shards.keep_up()
     await until(lambda: not shards.busy)
-    assert all(row.settled for row in shards.rows.values())
+    assert all(row.is_decided for row in shards.rows.values())

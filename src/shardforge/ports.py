@@ -161,7 +161,7 @@ class Upstream(Protocol):
         ...
 
     async def receive(self, seconds: float) -> list[bytes] | None:
-        """The next messages of a copy or a stream; none after so many seconds, and None at its end."""
+        """The next messages of a copy or a stream; none after `seconds`, and None at its end."""
         ...
 
     def send(self, message: bytes, /) -> None:

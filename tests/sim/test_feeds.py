@@ -194,7 +194,7 @@ def test_a_vector_index_is_built_where_it_is_used_and_has_the_commits_of_all_nod
             "CREATE INDEX ON item USING hnsw (v vector_l2_ops)",
         )
         assert await reader.value("SELECT id FROM item ORDER BY v <-> '[0,0]' LIMIT 1") == 1
-        await instance.vectors.settled()
+        await instance.vectors.wait_until_current()
         assert [node.id for node in cluster.nodes if node.instance.vectors.memory] == [4]
 
         pair = sorted((cluster.ids_in(1)[50], cluster.ids_in(2)[50]))
@@ -208,7 +208,7 @@ def test_a_vector_index_is_built_where_it_is_used_and_has_the_commits_of_all_nod
         await cluster.lead(2, 2)
         for held in unheard:
             held.drop()
-        await instance.vectors.settled()
+        await instance.vectors.wait_until_current()
         assert await nearest(2) == pair
         await reader.run("COMMIT")
         assert await nearest() == [0]

@@ -182,7 +182,7 @@ def test_a_step_that_is_lost_or_late_is_settled(step: str, answers: bool, crash:
         expected = {"cut": [1, 3, 2, 0], "merge": [1, 0]}.get(step if answers else "", [1, 2, 0])
         assert [row[0] for row in await client.rows("SHOW SHARDS")] == expected
         rows = cluster[cluster.controller].controller.map.rows.values()
-        assert {row.id: row.settled for row in rows if not row.ended} == dict.fromkeys(expected, True)
+        assert {row.id: row.is_decided for row in rows if not row.ended} == dict.fromkeys(expected, True)
 
     run_scene(scene)
 

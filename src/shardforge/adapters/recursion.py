@@ -17,7 +17,7 @@ BYTES_PER_CALL = 8 * 1024
 """More than any way through C takes from one Python call to the next; measured: under 1 kB."""
 CALLS_MAX = 8_000
 CALLS_MIN = 1_600
-"""A level of PL/pgSQL takes three calls or more, and programs count on nearly 500 levels. Any thread bears so many."""
+"""A level of PL/pgSQL takes three calls or more, and programs count on nearly 500 levels. Any thread bears this."""
 
 
 def allow_nested_routines() -> None:

@@ -32,10 +32,10 @@ async def _parameters(connection: str) -> dict[str, str]:
 
 
 class LibpqUpstreams:
-    """See `Upstreams`."""
+    """Opens replication connections to other servers with libpq."""
 
     async def shown(self, connection: str) -> str:
-        """See `Upstreams`."""
+        """Return the connection string without its secrets. Raises 42601."""
         parameters = await _parameters(connection)
         from psycopg.conninfo import make_conninfo
 
@@ -43,7 +43,7 @@ class LibpqUpstreams:
         return connection if kept == parameters else make_conninfo("", **kept)
 
     async def connect(self, connection: str, application: str) -> LibpqUpstream:
-        """See `Upstreams`."""
+        """Open a connection with replication=database. Raises NetworkError."""
         chosen = _DEFAULTS | {"fallback_application_name": application} | await _parameters(connection)
         import psycopg.conninfo
 
@@ -59,7 +59,7 @@ def _line(error: object) -> str:
 
 
 class LibpqUpstream:
-    """See `Upstream`."""
+    """A replication connection through libpq, which the event loop drives. All its errors are NetworkErrors."""
 
     def __init__(self, connection: AsyncConnection[object]) -> None:
         import psycopg
@@ -71,7 +71,7 @@ class LibpqUpstream:
         self._streams = self._ended = False
 
     async def rows(self, command: str) -> list[list[str | None]]:
-        """See `Upstream`."""
+        """Run a simple query, and return its rows as texts. After COPY or START_REPLICATION, `receive` goes on."""
         try:
             self._libpq.send_query(command.encode())
             while self._libpq.flush():
@@ -108,7 +108,7 @@ class LibpqUpstream:
         return NetworkError(f"the connection to the publisher was lost: {_line(error)}", "08006")
 
     async def receive(self, seconds: float) -> list[bytes] | None:
-        """See `Upstream`."""
+        """Return the next messages of a copy or a stream: an empty list after `seconds`, and None at its end."""
         try:
             await asyncio.sleep(0)  # a source that is never idle must not keep the event loop
             while (found := self._here()) == []:
@@ -136,7 +136,7 @@ class LibpqUpstream:
         return found or (None if self._ended else [])
 
     def send(self, message: bytes) -> None:
-        """See `Upstream`."""
+        """Send a message in a stream. It is dropped outside a stream, and when the connection is broken."""
         try:
             if self._streams:
                 self._libpq.put_copy_data(message)
@@ -153,7 +153,7 @@ class LibpqUpstream:
             (loop.remove_writer if writing else loop.remove_reader)(socket)
 
     def close(self) -> None:
-        """See `Upstream`."""
+        """End the connection."""
         self._streams = False
         self._libpq.finish()
 

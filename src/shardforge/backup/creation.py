@@ -47,7 +47,7 @@ FILE_BYTES: Final = 32 << 20
 FULL_SECONDS: Final = 7 * 86400
 """After this long a backup is a full one again, so that older ones can go."""
 CHAIN_MAX: Final = 24
-"""A restore reads so many backups at most: then one carries all that has changed since the last full one."""
+"""A restore reads this many backups at most: then one carries all that has changed since the last full one."""
 OTHERS_SECONDS: Final = 7 * 86400
 """A backup that another machine has not finished is removed after this long."""
 NOBODY: Final = 0

@@ -127,7 +127,7 @@ class LocalCluster:
     # ---- backups ---------------------------------------------------------------------------------
 
     async def hold(self, name: str) -> Held:
-        """See `Cluster`."""
+        """Protect old versions from now on, under the name of a backup's place and an optional suffix behind a `+`."""
         timestamp = await self._protected.begin(name, PROTECTION_SECONDS)
         place = name.partition("+")[0]
         rows = await self._protected.rows()
@@ -153,15 +153,15 @@ class LocalCluster:
     async def keep(
         self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
     ) -> None:
-        """See `Cluster`."""
+        """Renew the protection from `timestamp` on. Without `versions`, only what is deleted is kept."""
         await self._protected.keep(name, timestamp, seconds, versions=versions, merged=partial(renewed, name, since))
 
     async def release(self, name: str) -> None:
-        """See `Cluster`."""
+        """End the protection of that name."""
         await self._protected.release(name)
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
-        """See `Cluster`."""
+        """Return the page of the wanted row versions that begins at `cursor`."""
         found = await self._history.page(wanted, cursor, PAGE_BYTES)
         pairs = found.pairs
         if not pairs:
@@ -171,7 +171,7 @@ class LocalCluster:
     # ---- restores --------------------------------------------------------------------------------
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """See `Cluster`."""
+        """Begin the restore of that name, or go on with it. `catalog` has the backup's definitions in MessagePack."""
 
         async def begin(transaction: Transaction) -> Landing:
             state = await _locked_state(transaction, name)
@@ -190,7 +190,7 @@ class LocalCluster:
         return await transact(self._coordinator, begin)
 
     async def write(self, name: str, data: bytes, position: bytes) -> None:
-        """See `Cluster`."""
+        """Store rows of a restore, given in MessagePack, and note that everything up to `position` has come."""
 
         async def note(transaction: Transaction) -> None:
             state = _unfinished(await _locked_state(transaction, name))
@@ -215,7 +215,7 @@ class LocalCluster:
             await repeated(self._coordinator, store)
 
     async def finish_restore(self, name: str) -> None:
-        """See `Cluster`."""
+        """Make all that was restored visible at once."""
         transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
         owner = LockOwner()
         owner.transaction = transaction.id
@@ -267,7 +267,7 @@ class LocalCluster:
         )
 
     async def cancel_restore(self, name: str) -> None:
-        """See `Cluster`."""
+        """Remove what was restored, unless the restore is finished."""
 
         async def cancel(transaction: Transaction) -> None:
             state = await _locked_state(transaction, name)

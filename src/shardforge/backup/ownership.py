@@ -20,7 +20,7 @@ from shardforge.backup.cluster import DELETIONS_SECONDS, Held
 from shardforge.errors import QueryError
 
 _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
-"""A cluster knows its newest backup for so many timestamps at least, even while they advance slower than time."""
+"""A cluster knows its newest backup for this many timestamps at least, even while they advance slower than time."""
 _HINT: Final = (
     "Give each cluster a place of its own. If this cluster has replaced the other one, as after a restore,"
     " make one backup with `shardforge backup create --take-over`."

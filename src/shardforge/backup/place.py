@@ -108,7 +108,7 @@ class StoredPlace:
             raise StorageError(f"{destination} cannot be used: {error}") from error
 
     async def put(self, name: str, data: bytes) -> None:
-        """See `Place`."""
+        """Write an object, and replace an older one of that name."""
         await _on_thread(f"could not write {name}", partial(self._put, name, data))
 
     def _put(self, name: str, data: bytes) -> None:
@@ -119,7 +119,7 @@ class StoredPlace:
             obstore.put(store, name, data, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
 
     async def put_new(self, name: str, data: bytes) -> None:
-        """See `Place`."""
+        """Write a small object, unless there is one of that name."""
         await _on_thread(f"could not write {name}", partial(self._put_new, name, data))
 
     def _put_new(self, name: str, data: bytes) -> None:
@@ -135,7 +135,7 @@ class StoredPlace:
                 self._put(name, data)
 
     async def get(self, name: str) -> bytes | None:
-        """See `Place`."""
+        """Read a whole object, or return None if there is none."""
         return await _on_thread(f"could not read {name}", partial(self._get, name))
 
     def _get(self, name: str) -> bytes | None:
@@ -145,12 +145,12 @@ class StoredPlace:
             return None
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        """See `Place`."""
+        """Read `length` bytes of an object from `start` on."""
         read = partial(obstore.get_range, self._store, name, start=start, length=length)
         return await _on_thread(f"could not read {name}", lambda: bytes(read()))
 
     async def names(self, prefix: str = "") -> dict[str, int]:
-        """See `Place`."""
+        """List the objects in a folder and below it, with their sizes."""
         return await _on_thread("could not list the backups", partial(self._names, prefix))
 
     def _names(self, prefix: str) -> dict[str, int]:
@@ -159,7 +159,7 @@ class StoredPlace:
         return found
 
     async def delete(self, names: Iterable[str]) -> None:
-        """See `Place`."""
+        """Remove those of the objects that exist."""
         await _on_thread("could not remove what is not needed any more", partial(self._delete, list(names)))
 
     def _delete(self, names: Sequence[str]) -> None:

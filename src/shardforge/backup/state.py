@@ -133,7 +133,7 @@ class _Run:
     """One backup's part in a state."""
 
     def __init__(self, archive: Archive, backup: Backup, at: Timestamp, ahead: int) -> None:
-        """`ahead`: so many blocks are read before they are needed."""
+        """`ahead` is the number of blocks that are read before they are needed."""
         self._archive = archive
         self._backup = backup
         self._at = at

@@ -9,7 +9,7 @@ from rich import box
 from rich.table import Column, Table
 
 LISTED_MAX = 20
-"""The status lists so many shards at most."""
+"""The status lists this many shards at most."""
 ALIKE_MAX = 3
 """More replicas of one node with the same kind of problem share a line."""
 

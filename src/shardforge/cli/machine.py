@@ -42,7 +42,7 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.process_folders import further_folders
 
 PORTS_MAX = 100
-"""So many ports are tried for a further process."""
+"""This many ports are tried for a further process."""
 PORT_MAX = 65535
 EXIT_FAILED = 1
 STOP_SECONDS = DRAIN_SECONDS + 2

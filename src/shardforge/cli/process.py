@@ -37,7 +37,7 @@ LINK = b"l"
 EXITED = b"x"
 """From the parent: the process with that number in the roster has ended."""
 LINGER = b"u"
-"""From the parent: be unready for a while (`Node.linger`). To the parent: for so many seconds at most; 0: no longer."""
+"""From the parent: be unready for a while (`Node.linger`). To the parent: for at most these seconds; 0: no longer."""
 DRAIN = b"d"
 """From the parent: let the clients go, and go on serving shards. To the parent: they have gone."""
 

@@ -28,7 +28,9 @@ def simulate(
     sick: Annotated[bool, typer.Option("--sick", help="Only make nodes sick, and demand progress meanwhile.")] = False,
     traffic: Annotated[
         int | None,
-        typer.Option(min=1, max=10_000, metavar="SHARDS", help="Count the messages of so many shards, without faults."),
+        typer.Option(
+            min=1, max=10_000, metavar="SHARDS", help="Count the messages of this many shards, without faults."
+        ),
     ] = None,
     anywhere: Annotated[bool, typer.Option(hidden=True, help="Without effect: clients are on all nodes.")] = False,
 ) -> None:

@@ -154,13 +154,13 @@ class Client:
         full: bool = False,
         take_over: bool = False,
     ) -> Backup:
-        """As `AsyncClient.backup`."""
+        """Back the cluster up to a folder or an object store, as `AsyncClient.backup` does. For superusers."""
         return self._awaited(
             lambda client: client.backup(destination, key_file=key_file, full=full, take_over=take_over)
         )
 
     def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
-        """As `AsyncClient.backups`."""
+        """List the backups at a place in order, as `AsyncClient.backups` does."""
         return self._awaited(lambda client: client.backups(destination, key_file=key_file))
 
     def restore(
@@ -173,7 +173,7 @@ class Client:
         name: str = "",
         key_file: str | Path | None = None,
     ) -> Restored:
-        """As `AsyncClient.restore`."""
+        """Restore a backup into this cluster, as `AsyncClient.restore` does. For superusers."""
         return self._awaited(
             lambda client: client.restore(
                 destination, to=to, database=database, table=table, name=name, key_file=key_file

@@ -39,7 +39,7 @@ class RemoteCluster:
         self._call = call
 
     async def hold(self, name: str) -> Held:
-        """See `Cluster`."""
+        """Have the node protect old versions from now on, under a name."""
         answer = await self._call("HoldHistory", pb.HoldHistoryRequest(name=name), CALL_SECONDS)
         last, full = Timestamp(answer.last), Timestamp(answer.last_full)
         timeline = tuple(Segment(Timestamp(one.timestamp), one.time_us) for one in answer.timeline)
@@ -49,16 +49,16 @@ class RemoteCluster:
     async def keep(
         self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
     ) -> None:
-        """See `Cluster`."""
+        """Have the node renew the protection from `timestamp` on."""
         request = pb.KeepHistoryRequest(name=name, timestamp=timestamp, seconds=seconds, versions=versions, since=since)
         await self._call("KeepHistory", request, CALL_SECONDS)
 
     async def release(self, name: str) -> None:
-        """See `Cluster`."""
+        """Have the node end the protection of that name."""
         await self._call("ReleaseHistory", pb.ReleaseHistoryRequest(name=name), CALL_SECONDS)
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
-        """See `Cluster`."""
+        """Fetch the page of the wanted row versions that begins at `cursor`."""
         request = pb.ReadHistoryRequest(after=wanted.after, since=wanted.since, until=wanted.until, cursor=cursor)
         answer = await self._call("ReadHistory", request, CALL_SECONDS)
         parts, length = [answer.versions], len(answer.versions)
@@ -73,7 +73,7 @@ class RemoteCluster:
         return Page(b"".join(parts), answer.count, answer.first_key, answer.last_key, answer.cursor, answer.passed)
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """See `Cluster`."""
+        """Send the backup's definitions, to begin the restore of that name or to go on with it."""
         request = partial(
             pb.BeginRestoreRequest, name=name, database=wanted.database, table=wanted.table, new_name=wanted.name
         )
@@ -81,7 +81,7 @@ class RemoteCluster:
         return Landing([(span.start, span.end) for span in answer.spans], answer.position, list(answer.notices))
 
     async def write(self, name: str, data: bytes, position: bytes) -> None:
-        """See `Cluster`."""
+        """Send rows of a restore. With them, everything up to `position` has been sent."""
         await self._send("WriteRestore", partial(pb.WriteRestoreRequest, name=name, position=position), "rows", data)
 
     async def _send(self, call: str, request: Callable[..., object], field: str, data: bytes) -> Any:
@@ -97,11 +97,11 @@ class RemoteCluster:
             start += len(part)
 
     async def finish_restore(self, name: str) -> None:
-        """See `Cluster`."""
+        """Have the node make all that was restored visible at once."""
         await self._call("FinishRestore", pb.FinishRestoreRequest(name=name), CALL_SECONDS)
 
     async def cancel_restore(self, name: str) -> None:
-        """See `Cluster`."""
+        """Have the node remove what was restored, unless the restore is finished."""
         await self._call("FinishRestore", pb.FinishRestoreRequest(name=name, cancel=True), CALL_SECONDS)
 
 

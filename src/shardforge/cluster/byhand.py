@@ -46,7 +46,7 @@ def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeI
         raise QueryError(f"node {source} has no vote in {name}", "42704")
     if target in nodes_of(shard.members):
         raise QueryError(f"node {target} has a replica of {name} already", "42710")
-    if shard.id in busy or not view.settled(shard) or shard.leader is None:
+    if shard.id in busy or not view.is_fully_placed(shard) or shard.leader is None:
         raise ConsensusError(f"the members of {name} are changing, or too few", "55006", hint="Try again.")
     if target not in view.able:
         raise ConsensusError(f"node {target} is not to hold replicas that vote", "55000")

@@ -22,7 +22,7 @@ from shardforge.cluster.work import lone_shard, stays_with_user, weights
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 SEARCHES_MAX = 4
-"""After so many nodes without a chain, a round looks only for single transfers: a search may visit every shard."""
+"""After this many nodes without a chain, a round looks only for single transfers: a search may visit every shard."""
 
 
 class Transfer(NamedTuple):

@@ -21,9 +21,9 @@ from shardforge.ids import NodeId
 
 ROUND_SECONDS: Final = 0.5
 CUT_ROUNDS: Final = 5
-"""A link is cut when so many rounds in a row count against it."""
+"""A link is cut when this many rounds in a row count against it."""
 DOUBT_ROUNDS: Final = 3
-"""While one link is cut, so many are enough for others. So cuts of one moment are judged together."""
+"""While one link is cut, this many are enough for others. So cuts of one moment are judged together."""
 RUNNING_ROUNDS: Final = 10
 """A node runs until its newest report is so old. Each node that passes a report on adds a round."""
 

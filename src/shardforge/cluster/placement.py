@@ -130,7 +130,7 @@ class View:
         self._meta_voters = most if self._meta_is_wider and most == META_VOTERS else factor
         counts = {factor, self._meta_voters, self._copies, most if self._meta_is_wider else factor}
         self.best = {count: self.crowding(choose(self, (), self.ready, count, {})) for count in counts}
-        """How crowded so many voters have to be."""
+        """For each number of voters, how crowded they have to be."""
 
     def _bears_loss(self, count: int) -> list[bool]:
         """For each width of places, the widest first: whether the best voters keep a majority without any one."""
@@ -228,7 +228,7 @@ class View:
             totals[depth] = sum(count * (count - 1) // 2 for count in counts)
         return tuple(totals)
 
-    def settled(self, shard: ShardState) -> bool:
+    def is_fully_placed(self, shard: ShardState) -> bool:
         """Whether nothing but moves is to be done: all its voters are there and up, as are the observers."""
         members = shard.members
         holders = nodes_of(members) - self.observers

@@ -228,7 +228,7 @@ def _goals(
     goals = {}
     for shard in shards:
         move = under_way.get(shard.id)
-        if move is None and view.settled(shard):
+        if move is None and view.is_fully_placed(shard):
             continue
         goal = shard_goal(view, shard, held, move)
         if not goal.voters:

@@ -9,7 +9,7 @@ PROBATION_ROUNDS: Final = 16
 """The first probation. Each relapse doubles it."""
 PROBATION_ROUNDS_MAX: Final = 128
 FORGIVEN_ROUNDS: Final = 256
-"""After so many good rounds, the next failure counts as the first."""
+"""After this many good rounds, the next failure counts as the first."""
 
 
 @dataclass(slots=True)

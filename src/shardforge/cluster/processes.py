@@ -73,7 +73,7 @@ class Restarts:
         self._pause = 0.0
 
     def pause(self, ran_seconds: float) -> float:
-        """Seconds until the next start, after a run of so many."""
+        """Seconds until the next start, after a run of `ran_seconds`."""
         if ran_seconds >= WELL_SECONDS:
             self._pause = 0.0
         pause = self._pause

@@ -242,6 +242,6 @@ def movable(view: View, shards: Iterable[ShardState], busy: Collection[ShardId])
         for shard in shards
         if shard.id not in busy
         and not shard.occupied
-        and view.settled(shard)
+        and view.is_fully_placed(shard)
         and view.ready.issuperset(shard.members.voters)
     ]

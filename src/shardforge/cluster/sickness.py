@@ -18,11 +18,11 @@ from shardforge.cluster.vitals import Vitals, Weights, of_majority
 from shardforge.ids import NodeId
 
 WORSE: Final = 4
-"""A vital is much worse than the majority's if it is more than so many times as high."""
+"""A vital is much worse than the majority's if it is more than this many times as high."""
 CONFIRMING_ROUNDS: Final = 3
-"""When all nodes slow down at once, the vitals of the others arrive within so many rounds."""
+"""When all nodes slow down at once, the vitals of the others arrive within this many rounds."""
 LAGS: Final = 5
-"""A sync or a probe waits for event loops about so many times."""
+"""A sync or a probe waits for event loops about this many times."""
 SYNC_MS: Final = 100
 PAUSE_MS: Final = 8
 CORE_WAIT_MS: Final = 400

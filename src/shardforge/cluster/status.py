@@ -24,7 +24,7 @@ HEALTHY = "healthy"
 DEGRADED = "degraded"
 UNAVAILABLE = "unavailable"
 CUTS_NAMED = 6
-"""The summary names so many links at most. Between two machines of many processes there are hundreds."""
+"""The summary names this many links at most. Between two machines of many processes there are hundreds."""
 
 
 class ShardStatus(NamedTuple):

@@ -24,7 +24,7 @@ QUICKEST_ROUNDS: Final = 3
 MS_A_READ_BYTE: Final = 10 / 4096
 """A sound disk may have to seek for each page."""
 SILENT_ROUNDS: Final = 3
-"""After so many rounds without an answer, the round trips of a link tell nothing any more."""
+"""After this many rounds without an answer, the round trips of a link tell nothing any more."""
 
 Weights: TypeAlias = Mapping[NodeId, int]
 """How much each node counts towards a majority. All machines weigh the same, and observers are missing."""

@@ -22,14 +22,14 @@ IDLE_LOAD = 20.0
 CONTROLLER_SHARE = 0.02
 """The controller's own work, as a share of the work of all leaders."""
 DUES_MAX = 4 / 3
-"""Only a shard with more than so many times a process's due of all requests is split for its load.
+"""Only a shard with more than this many times a process's due of all requests is split for its load.
 
 Its halves lie around one due, so each process gets about one busy shard. More would only cost log entries.
 """
 BUSY_AMONG_SEVERAL = 0.5
 """The first split makes commits cross shards. Later ones cost less, so they come at this share of a process's time."""
 UNEVEN = 1.25
-"""A process can take work from one that computes so many times as much."""
+"""A process can take work from one that computes this many times as much."""
 OWN_SHARE = 0.75
 """A leader whose own clients send more of a shard's requests would only pay for messages if another led a part."""
 

@@ -264,7 +264,7 @@ class ShardingConfig:
         2500,
         values.integer(0, 1_000_000),
         "an integer from 0 to 1000000",
-        "Shards are split above so many requests a second, until each process has one. 0: never for their load.",
+        "Shards are split above this many requests a second, until each process has one. 0: never for their load.",
         SYSTEM,
     )
     merge_after_sec: int = key(
@@ -302,7 +302,7 @@ class SqlConfig:
         3,
         values.integer(0, 10_000),
         "an integer from 0 to 10000",
-        "So many sessions of superusers get in although others have used up max_connections.",
+        "This many sessions of superusers get in although others have used up max_connections.",
         SYSTEM,
     )
     initial_locale: str = key(
@@ -341,7 +341,7 @@ class SqlConfig:
         0,
         values.integer(0, 1_000_000_000),
         "an integer from 0 to 1000000000",
-        "Beyond so many row locks, a transaction locks spans of rows. 0: by the transaction_memory that is left.",
+        "Beyond this many row locks, a transaction locks spans of rows. 0: by the transaction_memory that is left.",
     )
     auto_analyze: bool = key(
         True,

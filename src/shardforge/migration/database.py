@@ -25,7 +25,7 @@ _OF_SERVER: Final = """
     idle_in_transaction_session_timeout idle_session_timeout transaction_timeout createrole_self_grant""".split()
 """The settings of a server that an application would notice."""
 _UNLISTED: Final = {"transaction_timeout": "0", "createrole_self_grant": ""}
-"""The defaults of those that a database does not list while it tells 15."""
+"""The defaults of those that a database does not list while it reports 15."""
 _HIDING: Final = ("user", "database user", "client")
 """With these origins, a session does not see the server's value."""
 
@@ -77,7 +77,9 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     if (there := _locale(source)) != (here := _locale(target)):
         yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False)
     if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
-        why = f"it is set to tell version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
+        why = (
+            f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
+        )
         yield Finding("the database here", why, blocks=False)
     if source.value(f"SELECT datconnlimit {_OWN}") >= 0:
         yield Finding("the database's CONNECTION LIMIT", "it does not move; those of roles do", blocks=False)

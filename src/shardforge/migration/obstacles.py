@@ -19,7 +19,7 @@ from shardforge.sql.catalog.replication.moves import MOVE
 OLDEST_VERSION: Final = 13
 SLOTS: Final = 2
 CONNECTIONS: Final = 3
-"""The first copy has so many replication connections."""
+"""The first copy has this many replication connections."""
 _TRIAL: Final = "shardforge_trial"
 _MANAGED: Final = {"rds.logical_replication": "1", "cloudsql.logical_decoding": "on"}
 """The settings that providers have in place of wal_level."""

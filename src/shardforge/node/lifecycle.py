@@ -43,9 +43,9 @@ RETRY_SECONDS: Final = 1.0
 TICK_SECONDS: Final = 0.5
 """How often the lease is looked at. Ticks are counted rather than seconds, so a pause of this process counts once."""
 STANDBY_TICKS: Final = 2
-"""After so many ticks without a lease, new clients get stale reads."""
+"""After this many ticks without a lease, new clients get stale reads."""
 CUT_OFF_TICKS: Final = 14
-"""After so many, the sessions end, so that their clients turn to another node."""
+"""After this many ticks, the sessions end, so that their clients turn to another node."""
 
 log = logging.getLogger("shardforge.node")
 

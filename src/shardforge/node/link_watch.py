@@ -30,7 +30,7 @@ TIMER_SECONDS: Final = 0.01
 """A timer may ring so much too soon."""
 FURTHER_PROBES: Final = 2
 FURTHER_SECONDS: Final = 0.1
-"""So many probes go so often while a link is slow. One a round would take too long to show a loss of packets."""
+"""This many probes go so often while a link is slow. One a round would take too long to show a loss of packets."""
 
 log = logging.getLogger("shardforge.cluster")
 

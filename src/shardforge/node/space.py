@@ -99,7 +99,7 @@ class DiskWatch:
             self._tell(found)
 
     async def release(self, size: int) -> None:
-        """Give back so many bytes of the reserve."""
+        """Give back `size` bytes of the reserve."""
         try:
             await self._blocking.run(partial(self._disk.release, size))
         except OSError as error:

@@ -17,7 +17,7 @@ from shardforge.raft.state import HURRY_TICKS, Raft, Role
 _FORCED = b"transfer"
 """The context of a vote request that overrides promises."""
 ABSTAINED_TIMEOUTS = 6
-"""A voter that abstains stands after so many election timeouts without a leader. It may have the only whole log."""
+"""A voter that abstains stands after this many election timeouts without a leader. It may have the only whole log."""
 
 
 class Campaign(enum.Enum):

@@ -37,7 +37,7 @@ HURRIES: Final = 10
 HURRY_TICKS: Final = 4
 """The pause before a hurried campaign is drawn by lot from this many ticks, so that few nodes stand at once."""
 UNSENT_MAX: Final = 1024
-"""Answers wait for a disk that may hang for days. Beyond so many they are dropped, as the network might do."""
+"""Answers wait for a disk that may hang for days. Beyond this many they are dropped, as the network might do."""
 
 
 class Raft:

@@ -57,7 +57,7 @@ async def retry(
 ) -> T:
     """The result of the first attempt that succeeds. A node's work pauses by the node's `clock`.
 
-    Raises: the first DatabaseError for which `when` does not hold, or which comes after so many `seconds`.
+    Raises: the first DatabaseError for which `when` does not hold, or which comes after `seconds`.
     """
     now, sleep = asyncio.get_running_loop().time, asyncio.sleep if clock is None else clock.sleep
     end, pause = now() + seconds, backoff.first

@@ -41,7 +41,7 @@ class Budget:
         return max(self.free, self.limit // LEAST_PART - self.statements)
 
     def room_beside_statements(self, used: int) -> int:
-        """The bytes that a user with so many should take at most. Statements give way to it, down to their eighth."""
+        """The bytes that a user who has `used` should take at most. Statements give way to it, down to their eighth."""
         least = self.limit // LEAST_PART
         return max(self.free + self.statements - least, least - used)
 

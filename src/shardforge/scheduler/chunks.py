@@ -22,11 +22,11 @@ from shardforge.scheduler.yielding import each, free_later, yield_point
 T = TypeVar("T")
 
 CHUNK: Final = 512
-"""So many items go by between two yields."""
+"""This many items go by between two yields."""
 SHORT: Final = 8 * CHUNK
-"""A tuple has so many items at most."""
+"""A tuple has this many items at most."""
 RUNS_AGED: Final = 100_000 // SHORT
-"""The collector looks through so many sorted runs at once. They are few objects with many items, so it would else
+"""The collector looks through this many sorted runs at once. They are few objects with many items, so it would else
 come to all of them together: 70 ms for a million keys."""
 
 

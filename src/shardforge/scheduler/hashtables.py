@@ -74,7 +74,7 @@ def roomy(table: MutableMapping[K, V]) -> MutableMapping[K, V]:
 
 
 def table_for(count: int) -> MutableMapping[Any, Any]:
-    """An empty table that will get about so many keys."""
+    """An empty table that will get about `count` keys."""
     return {} if count <= KEYS_MAX else Divided(())
 
 

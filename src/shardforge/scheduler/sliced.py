@@ -24,9 +24,9 @@ PIECE: Final = 1 << 20
 SMALL: Final = 1 << 16
 """To write so much costs less where it is joined with others."""
 STRETCH: Final = 1 << 13
-"""So many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
+"""This many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
 TEXTS: Final = 10_000
-"""So many short texts are joined at once."""
+"""This many short texts are joined at once."""
 
 
 def joined(pieces: Sequence[bytes]) -> bytes:

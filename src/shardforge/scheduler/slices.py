@@ -30,9 +30,9 @@ T = TypeVar("T")
 SLICE_SECONDS: Final = 0.002
 """Long work runs so long at once. The others have as long after it, if they need that."""
 LOOP_TURNS: Final = 12
-"""The others get at most so many iterations of the event loop after a slice. A commit is a chain of short ones."""
+"""The others get at most this many iterations of the event loop after a slice. A commit is a chain of short ones."""
 YOUNG_SLICES: Final = 8
-"""After so many slices a server's garbage collector looks at the young objects.
+"""After this many slices a server's garbage collector looks at the young objects.
 
 By itself it counts objects, not their sizes. So a list that long work fills with a million old rows would still be
 young when it is full, and a look through it takes 30 ms.
@@ -49,7 +49,7 @@ class DeclinedError(Exception):
 
 
 def counted_clock(seed: int, looks: int) -> Callable[[], float]:
-    """A clock that moves only when it is looked at. A slice lasts so many looks on average."""
+    """A clock that moves only when it is looked at. A slice lasts `looks` looks on average."""
     chance = Random(seed)
     return accumulate(cycle([chance.expovariate(looks / SLICE_SECONDS) for _ in range(1021)])).__next__
 
@@ -173,7 +173,7 @@ class Scheduler:
         self._slices = 0
 
     def preemptible(self, coroutine: Coroutine[Any, Any, T]) -> _Preemptible:
-        """See `yielding.preemptible`."""
+        """Wrap a coroutine, so that its synchronous work runs on a stack of its own and may stop there."""
         return _Preemptible(coroutine, self)
 
     def stack(self) -> Stack:
@@ -220,7 +220,7 @@ class Scheduler:
             asyncio.get_running_loop().call_soon(self._give_slice)
 
     def run_or_decline(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """See `yielding.run_or_decline`."""
+        """Call a function that must not stop. Where it would yield or wait, DeclinedError is raised instead."""
         before, running, ends = self._declines, self.running, self.ends
         self._declines, self.running = True, None
         self.ends = self.now() + SLICE_SECONDS
@@ -238,7 +238,7 @@ class Scheduler:
             self.watch()
 
     def run_to_end(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """See `yielding.run_to_end`."""
+        """Call a function inside `run_or_decline` that has effects, and so must not be declined any more."""
         before, self._declines = self._declines, False
         try:
             return function(*args)
@@ -246,11 +246,11 @@ class Scheduler:
             self._declines = before
 
     def due(self) -> bool:
-        """See `yielding.due`."""
+        """Whether the running slice is over."""
         return self.now() > self.ends
 
     def yield_point(self) -> None:
-        """See `yielding.yield_point`."""
+        """If the slice is over, let the others run. Work that cannot stop is declined if it may be, or else goes on."""
         if self.now() > self.ends:
             if self.is_on_stack():
                 self._stop(None)
@@ -258,7 +258,7 @@ class Scheduler:
                 self.takes_long()
 
     def on_thread(self, function: Callable[..., T], *args: Any) -> T:
-        """See `yielding.on_thread`."""
+        """Call a function on a thread while the others run. It runs here if the work cannot stop, or is simulated."""
         if self._pause is not None or not self.is_on_stack():
             self.takes_long()
             return function(*args)
@@ -268,12 +268,12 @@ class Scheduler:
         return made.result()
 
     def takes_long(self) -> None:
-        """See `yielding.takes_long`."""
+        """Raise DeclinedError if the work runs under `run_or_decline`."""
         if self._declines and self.running is None and get_ident() == self._loop_thread:
             raise DeclinedError
 
     def unbroken(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """See `yielding.unbroken`."""
+        """Call a function in which no yield point stops."""
         if get_ident() != self._loop_thread:
             return function(*args)
         running, ends = self.running, self.ends
@@ -284,7 +284,7 @@ class Scheduler:
             self._back_on(running, ends)
 
     def wait_here(self, work: Awaitable[T]) -> T:
-        """See `yielding.wait_here`."""
+        """Run asynchronous work to its end from synchronous code, and stop the stack wherever that work waits."""
         steps: Any = work.__await__()
         failure: BaseException | None = None
         while True:
@@ -308,7 +308,7 @@ class Scheduler:
             raise RuntimeError("an expression has to wait in work that is not preemptible")
 
     def is_on_stack(self) -> bool:
-        """See `yielding.may_wait`."""
+        """Whether the running code is on the stack of preemptible work, and so can stop."""
         return self.running is not None and getcurrent() is self.running
 
     def _stop(self, awaited: Any) -> None:
@@ -317,13 +317,13 @@ class Scheduler:
         self.running.caller.switch([awaited, _STOPPED])
 
     def free_later(self, rows: list[Any], weight: int) -> None:
-        """See `yielding.free_later`."""
+        """Have a long list emptied little by little, between other work. A short one is left alone."""
         if len(rows) * weight > FREED_AT_ONCE and self._frees_later():
             untrack(rows)
             self._free_later(freed_rows(rows, FREED_AT_ONCE // weight or 1))
 
     def free_tree_later(self, tree: Any) -> None:
-        """See `yielding.free_tree_later`."""
+        """Have nested objects freed little by little, between other work."""
         if self._frees_later():
             if not self._trees:
                 self._free_later(freed_trees(self._trees))

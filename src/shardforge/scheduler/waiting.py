@@ -65,7 +65,7 @@ class Signal:
             settle(waiter, True)
 
     async def wait(self, seconds: float | None = None) -> bool:
-        """Whether it was sent within so many seconds."""
+        """Whether it was sent within `seconds`."""
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[bool] = loop.create_future()
         timer = None if seconds is None else loop.call_later(seconds, settle, waiter, False)

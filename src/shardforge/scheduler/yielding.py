@@ -24,9 +24,9 @@ from shardforge.scheduler.slices import Scheduler, counted_clock
 T = TypeVar("T")
 
 ROWS: Final = 64
-"""A loop over rows yields after so many: seldom enough to cost nothing, often enough for slow expressions."""
+"""A loop over rows yields after this many: seldom enough to cost nothing, often enough for slow expressions."""
 WIDE_ROW: Final = 64
-"""A loop over all values of a row yields after each row that has more than so many."""
+"""A loop over all values of a row yields after each row that has more than this many."""
 EMBEDDED_LOOKS: Final = 128
 """Yield points in a slice of a node inside another program: some milliseconds."""
 
@@ -98,12 +98,12 @@ def run_or_decline(function: Callable[..., T], *args: Any) -> T:
 
 
 def run_to_end(function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)` amid what is tried, for work that cannot be declined any more once it has begun."""
+    """`function(*args)` inside `run_or_decline`, for work that cannot be declined any more once it has begun."""
     return _current().run_to_end(function, args)
 
 
 def takes_long() -> None:
-    """The work that follows takes long, and must not begin where it is only tried. Raises: DeclinedError."""
+    """The work that follows takes long, and must not begin under `run_or_decline`. Raises: DeclinedError."""
     _current().takes_long()
 
 
@@ -151,7 +151,7 @@ def _parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:
 def free_later(rows: list[Any], weight: int = 1) -> None:
     """Have many rows that nobody needs any more freed little by little, not when the list goes.
 
-    `weight`: the end of one takes as long as that of so many small rows.
+    Freeing one of them takes as long as freeing `weight` small rows.
     """
     _current().free_later(rows, weight)
 

@@ -66,7 +66,7 @@ class Callers:
     tls: ssl.SSLContext | None = None
 
     def for_first_byte(self, first: bytes) -> Choice:
-        """See `Protocols`."""
+        """Choose the protocol of a new connection by its first byte."""
         if first == b"S":
             return self.peer, None
         if first == b"P":

@@ -22,7 +22,7 @@ class Siblings:
 
     @classmethod
     def for_each_of(cls, count: int) -> Sequence[Siblings]:
-        """The views of so many processes, in new memory."""
+        """The views of `count` processes, in new memory."""
         numbers = memoryview(mmap.mmap(-1, count * _FIELDS * 8)).cast("q")
         return [cls(numbers, place) for place in range(count)]
 

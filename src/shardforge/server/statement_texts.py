@@ -12,7 +12,7 @@ from shardforge.server.redaction import SHOWN_MAX, redacted
 from shardforge.sql.parse.libpg_query import normalize
 
 _BEGINNING: Final = 2000
-"""A text beyond `SHOWN_MAX` is known by so many characters."""
+"""A text beyond `SHOWN_MAX` is known by this many characters."""
 _token = re.compile(r'--[^\n]*+|/\*.*?\*/|("(?:[^"]|"")*+")|([\w$]++|[^\s;])', re.DOTALL)
 
 

@@ -13,7 +13,7 @@ from shardforge.sim.world import World
 T = TypeVar("T")
 
 Ailment: TypeAlias = Callable[[World, SimNode, float, float], Awaitable[None]]
-"""It lets a node suffer for so many seconds. The last argument says how badly, from 0 to 1."""
+"""It lets a node suffer for the given seconds. The last argument says how badly, from 0 to 1."""
 
 CRAWL_SECONDS: Final = (0.3, 1.5)
 DISTANCE_SECONDS: Final = (0.06, 0.2)

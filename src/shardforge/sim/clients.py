@@ -58,7 +58,7 @@ class _WatchedSession:
         return getattr(self._session, name)
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> Any:
-        """See `Session`."""
+        """Run one statement to its end, as `Session.execute` does."""
         self.statement = text
         if text.startswith("BEGIN"):
             self.read_committed = text == "BEGIN" or text.endswith("READ COMMITTED")

@@ -78,7 +78,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def call_later(
         self, delay: float, callback: Callable[[*Ts], object], *arguments: *Ts, context: Context | None = None
     ) -> Any:
-        """Call it after so many virtual seconds."""
+        """Call it after the delay, in virtual seconds."""
         return self.call_at(self._now + delay, callback, *arguments, context=context)
 
     def call_at(

@@ -47,7 +47,7 @@ async def make_rows(node: SimNode) -> None:
 
 
 async def writes_at(nodes: Sequence[SimNode], seconds: float, most: int = 1 << 30) -> list[int]:
-    """How many rows a client of each node updates within so many seconds, one after the other."""
+    """How many rows a client of each node updates within `seconds`, one after the other."""
 
     async def write(node: SimNode) -> int:
         driver, done = node.connect(), 0

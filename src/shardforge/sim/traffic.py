@@ -24,7 +24,7 @@ from shardforge.sim.world import World
 HASHES = 1 << 16
 ACCOUNTS = 1_000_000
 CLIENTS = 2
-"""Each node has so many, and they do not think between their transactions."""
+"""Each node has this many clients, and they do not think between their transactions."""
 PHASE_SECONDS = 0.5
 TICK_SECONDS = 0.1
 _READ = "SELECT balance FROM account WHERE id = $1::int"

@@ -20,17 +20,17 @@ BATCH_MAX: Final = 20
 
 
 class SimUpstreams:
-    """See `Upstreams`."""
+    """Opens replication connections to the simulated nodes."""
 
     def __init__(self, world: World) -> None:
         self._world = world
 
     async def shown(self, connection: str) -> str:
-        """See `Upstreams`."""
+        """Return the connection string as it is, because it has no secrets here."""
         return connection
 
     async def connect(self, connection: str, application: str) -> SimUpstream:
-        """See `Upstreams`."""
+        """Connect to a random node of the simulated world, after a delay."""
         world = self._world
         await asyncio.sleep(world.delay())
         accepted = world.random.choice(world.listeners)()
@@ -50,7 +50,7 @@ def _of_network(error: BaseException) -> BaseException:
 
 
 class SimUpstream(Driver):
-    """See `Upstream`."""
+    """A replication connection to a simulated node, which speaks PostgreSQL's protocol in memory."""
 
     version = 150000
 
@@ -61,7 +61,7 @@ class SimUpstream(Driver):
         self._streams = False
 
     async def rows(self, command: str) -> list[list[str | None]]:
-        """See `Upstream`."""
+        """Run a simple query after a delay, and return its rows as texts."""
         await asyncio.sleep(self._world.delay())
         try:
             rows, tag = await self._answer(message(b"Q", command.encode() + b"\0"))
@@ -88,7 +88,7 @@ class SimUpstream(Driver):
         return found
 
     def send(self, data: bytes, /) -> None:
-        """See `Upstream`."""
+        """Send a message in a stream. It is dropped outside a stream."""
         if self._streams and not self.is_closing():
             self._connection.data_received(message(b"d", data))
 

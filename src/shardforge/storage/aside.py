@@ -46,7 +46,7 @@ def link_aside(folder: Path, damaged: Path, name: str, reason: str) -> None:
 
 
 def shrink(damaged: Path, bytes_max: int) -> None:
-    """Delete what is kept beyond so many bytes."""
+    """Delete what is kept beyond `bytes_max` bytes."""
     if not damaged.exists():
         return
     kept = sorted(damaged.iterdir(), key=lambda path: path.stat().st_mtime_ns)
@@ -61,7 +61,7 @@ def shrink(damaged: Path, bytes_max: int) -> None:
 
 
 def _thin(replica: Path, spare: int) -> None:
-    """Delete files of so many bytes, those last that the reason names."""
+    """Delete files of `spare` bytes, those last that the reason names."""
     note = replica / REASON
     reason = note.read_text(encoding="utf-8") if note.exists() else ""
     files = [path for path in replica.rglob("*") if path.is_file() and path != note]

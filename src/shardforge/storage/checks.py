@@ -1,6 +1,6 @@
 """Checks of files in pieces, for whoever reads everything slowly.
 
-A check reads about so many bytes each time that it is called; it tells how many those were, and whether there is more.
+A check reads about this many bytes in each call. It reports how many those were, and whether there is more.
 """
 
 from __future__ import annotations

@@ -155,7 +155,7 @@ class Engine(Reader, Protocol):
         ...
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
-        """The pairs of the span in key order, so many at a time: the quickest way to read many."""
+        """The pairs of the span in key order, `size` at a time: the quickest way to read many."""
         ...
 
     def write(self, batch: Sequence[Write]) -> None:

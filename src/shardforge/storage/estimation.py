@@ -19,9 +19,9 @@ from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.rocksdb.large_values import is_stub, stub_of
 
 COUNTED_MAX: Final = 4000
-"""A span of so many versions is counted, unless they are more than a megabyte."""
+"""A span of this many versions is counted, unless they are more than a megabyte."""
 _RUN: Final = 9
-"""A stretch of so many pairs is read. With one more, that is two chunks of the engine's scans."""
+"""A stretch of this many pairs is read. With one more, that is two chunks of the engine's scans."""
 _WIDTH: Final = 64
 """This many stretches are divided at each level: a million rows take a tenth of a second."""
 _WIDTH_MIN: Final = 4
@@ -74,7 +74,7 @@ class _Sample(NamedTuple):
 def amount_of(parts: Sequence[Part], *, rough: bool = False, parts_in_all: int = 1) -> Amount:
     """About how much some spans hold together. The errors of many spans cancel out, so each gets a smaller sample.
 
-    `rough`: from the smallest sample, which takes a few milliseconds. `parts_in_all`: the caller adds up so many.
+    `rough`: from the smallest sample, which takes a few milliseconds. `parts_in_all`: how many the caller adds up.
     """
     width = _WIDTH_MIN if rough else round(_WIDTH / math.sqrt(max(len(parts), parts_in_all)))
     samples = [sample for part in parts for sample in _samples(*part, width)]
@@ -148,7 +148,7 @@ def _guess(first: bytes, near: bytes, last: bytes) -> float:
 
 
 def _thinned(stretches: list[_Stretch], width: int) -> Iterator[_Stretch]:
-    """About so many of the stretches, which stand for all. Those that look large are more likely among them."""
+    """About `width` of the stretches, which stand for all. Those that look large are more likely among them."""
     step = sum(stretch.weight * stretch.guess for stretch in stretches) / width if len(stretches) > width else 0.0
     owed = step / 2
     for stretch in stretches:

@@ -98,7 +98,7 @@ class MemoryWalk:
         self._pair: Pair | None = None
 
     def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
-        """See `Walk`."""
+        """Go to the first pair of a span, or in reverse to the last."""
         self._pairs = self._state.scan(start, end, reverse=reverse)
         self.next()
 
@@ -119,7 +119,7 @@ class MemoryWalk:
         self.next()
 
     def gave_up(self) -> bool:
-        """See `Walk`."""
+        """Always False, because removed keys leave nothing in memory to step over."""
         return False
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
@@ -127,11 +127,11 @@ class MemoryWalk:
         return stub
 
     def is_current(self) -> bool:
-        """See `Walk`."""
+        """Whether nothing has been written since the walk was made."""
         return self._state.is_current
 
     def close(self) -> None:
-        """See `Walk`."""
+        """Give the walk's snapshot back."""
         self._state.close()
 
 
@@ -213,7 +213,7 @@ class MemoryEngine:
         return (key for key, _ in self.scan(start, end))
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
-        """The pairs of the span in key order, so many at a time."""
+        """The pairs of the span in key order, `size` at a time."""
         pairs = self.scan(start, end)
         while batch := list(islice(pairs, size)):
             yield batch
@@ -282,7 +282,7 @@ class MemoryEngine:
         return snapshot
 
     def walk(self, end: bytes, *, thorough: bool = False) -> MemoryWalk:
-        """See `Engine`."""
+        """Return a walk over a snapshot of the present state. Every walk is thorough here."""
         return MemoryWalk(self.snapshot())
 
     def forget(self, snapshot: MemorySnapshot) -> None:

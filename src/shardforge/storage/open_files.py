@@ -37,7 +37,7 @@ class FileBudget(NamedTuple):
     shards: int
 
     def pressure(self, shards: int) -> Pressure:
-        """How near a node with so many shards is to the limit."""
+        """How near a node with this number of shards is to the limit."""
         if shards >= self.shards:
             return Pressure.FULL
         return Pressure.LOW if shards >= LOW_SHARE * self.shards else Pressure.OK

@@ -17,7 +17,7 @@ Rows: TypeAlias = Callable[[bytes], Iterator[Row]]
 """The rows from a key on."""
 
 EXTRA_BYTES = 4
-"""Keys differ in so many bytes more than the one after which the damage begins has."""
+"""Keys differ in this many bytes more than the one after which the damage begins has."""
 
 
 class Gap(NamedTuple):

@@ -29,7 +29,7 @@ FILE_BYTES_MIN: Final = 1 << 20
 FILE_BYTES_MAX: Final = 64 << 20
 FILE_SHARE: Final = 64
 COMPACTED_FILES: Final = 6
-"""A compaction rewrites about so many files, and frees them only at its end."""
+"""A compaction rewrites about this many files, and frees them only at its end."""
 SEGMENT_BYTES_MIN: Final = 4 << 20
 LOGS_BYTES_MIN: Final = 32 << 20
 LOGS_FILES_MAX: Final = 8
@@ -79,7 +79,7 @@ def file_size(total: int) -> int:
 
 
 def logs_size(data: int, total: int) -> int:
-    """The sum for all logs of a node with so many bytes of data, on a disk of that size.
+    """The sum for all logs of a node with `data` bytes of data, on a disk of that size.
 
     A log spares a replica that was away a copy of the data, so it is of no use where it is far larger than that.
     """
@@ -143,12 +143,12 @@ class Disk:
                 os.close(descriptor)
 
     def _keep(self, size: int) -> None:
-        """Give back what the reserve holds beyond so many bytes."""
+        """Give back what the reserve holds beyond `size` bytes."""
         if self._held() > size:
             os.truncate(self._path, size)
 
     def release(self, size: int) -> None:
-        """Give back so many bytes of the reserve, as far as it has them."""
+        """Give back `size` bytes of the reserve, as far as it has them."""
         with self._changing:
             self._keep(max(0, self._held() - size))
 

@@ -16,7 +16,7 @@ from shardforge.storage.gaps import Gaps
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 STEPS: Final = 8
-"""Where so many pairs in a row are of no use, a seek is quicker than more steps."""
+"""Where this many pairs in a row are of no use, a seek is quicker than more steps."""
 PASSED_MIN: Final = 32
 """Fewer versions between two rows make no gap that is worth a note."""
 LOOKED_MAX: Final = 1024
@@ -197,7 +197,7 @@ class VersionScan:
                         if passed >= PASSED_MIN:
                             self._note(walk, gaps, key + b"\x00", edge)
                         return
-                    value, passed = None, passed + STEPS  # it belongs to the gap, and has cost so many steps
+                    value, passed = None, passed + STEPS  # it belongs to the gap, and has cost that many steps
                 walk.seek(low, b"v" + key, True)
                 continue
             if here[-8:] < seen:

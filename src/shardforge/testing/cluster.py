@@ -175,7 +175,7 @@ class Cluster:
 
 @contextmanager
 def cluster(nodes: int = 3, config: Config | None = None) -> Iterator[Cluster]:
-    """A new cluster of so many nodes, serving; stopped at the end. Raises DatabaseError, TimeoutError.
+    """A new cluster with this number of nodes, serving; stopped at the end. Raises DatabaseError, TimeoutError.
 
     Without a `config`, only ANALYZE makes statistics, so that no plan depends on timing.
     """

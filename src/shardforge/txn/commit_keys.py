@@ -81,7 +81,7 @@ class CommitKeyCollector:
                 logger.warning("old commit keys are left for later: %s", error)
 
     async def collect(self, retention_us: int) -> int:
-        """Remove what is older than so many microseconds; how many records that were."""
+        """Remove what is older than `retention_us`; how many records that were."""
         horizon = self._coordinator.oracle.ago(retention_us)
         total = 0
         for bucket in range(BUCKETS):

@@ -22,7 +22,7 @@ from shardforge.txn.membership import Membership
 
 SEARCH_SECONDS: Final = 0.05
 ROUNDS_TO_REPEAT: Final = 20
-"""After so many rounds old waits are searched again, since a process may not have answered."""
+"""After this many rounds old waits are searched again, since a process may not have answered."""
 _WAITERS_PER_SLICE: Final = 64
 
 log = logging.getLogger("shardforge.txn")

@@ -20,7 +20,7 @@ from shardforge.shard.client.router import Router
 from shardforge.txn.scan import CHUNK_MAX, Chunk
 
 SHARDS_MAX: Final = 16
-"""So many shards are asked ahead, each for one page."""
+"""This many shards are asked ahead, each for one page."""
 
 _Ended: TypeAlias = asyncio.Future[Scanned | DatabaseError]
 

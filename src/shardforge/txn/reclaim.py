@@ -13,7 +13,7 @@ from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 
 KEYS_A_PAGE: Final = 4_000
-"""So many locks are looked at for one answer."""
+"""This many locks are looked at for one answer."""
 
 
 class ReclaimedLocks:

@@ -19,7 +19,7 @@ from shardforge.shard.leader.orphans import pending_in
 
 SECONDS: Final = 10.0
 RECORDS_MAX: Final = 2_000
-"""So many records are removed without waiting for their time."""
+"""This many records are removed without waiting for their time."""
 RECORDS_A_CALL: Final = 500
 
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 FREED_SECONDS: Final = 0.2
 """How long a client waits for a leader to free a few locks. The call goes on afterwards."""
 KEYS_A_CALL: Final = 256
-"""The newest versions of so many keys are read together, in a millisecond or two."""
+"""The newest versions of this many keys are read together, in a millisecond or two."""
 
 Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
 SpanKind: TypeAlias = tuple[LockStrength, bool]
@@ -80,7 +80,7 @@ class RowLocks:
         self.spans: dict[SpanKind, KeySpans] | None = None
         """They hold the rows that `held` has forgotten (`escalation`)."""
         self.unescalated = 0
-        """So many locks stayed in `held` at the last escalation."""
+        """The number of locks that stayed in `held` at the last escalation."""
         self.shards: dict[Shard, Timestamp] = {}
         """The shards that know of the transaction, each with the reclaim of its oldest lock there, or NO_LOCKS."""
         self.abandoned = False

@@ -14,7 +14,7 @@ Chunk: TypeAlias = list[tuple[bytes, bytes]]
 
 UNLIMITED: Final = 1 << 50
 HEADS_BYTES: Final = 16 << 20
-"""No further span is read for `heads` after so many bytes."""
+"""No further span is read for `heads` after this many bytes."""
 
 
 class Scan(ABC):

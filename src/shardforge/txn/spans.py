@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 _KEY: Final = itemgetter(0)
 SEEK_STEPS: Final = 8
-"""A span counts as so many versions that were looked at."""
+"""A span counts as this many versions that were looked at."""
 
 
 class SpanScan(Scan):

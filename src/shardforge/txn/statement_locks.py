@@ -24,7 +24,7 @@ from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction
 
 REFERENCED_MAX: Final = 4096
-"""So many rows that foreign keys refer to are locked together, and remembered."""
+"""This many rows that foreign keys refer to are locked together, and remembered."""
 
 
 def is_kept(transaction: Transaction, key: bytes) -> bool:

@@ -26,7 +26,7 @@ WRITE_BYTES: Final = 850
 STREAMED_BYTES: Final = 300
 """About what one takes besides its key once it is an intent: its place, its lock, its part of the commit (measured)."""
 STREAM_SIZE: Final = 32 << 20
-"""Beyond so many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
+"""Beyond this many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
 STREAM_PART: Final = 4
 """They do so too when they take a quarter of the memory that is left."""
 LOCKS_PART: Final = 8
@@ -59,20 +59,20 @@ class WriteMemory:
         return min(self.limit - self.used, self.budget.room_beside_statements(self.used))
 
     def is_large(self, size: int) -> bool:
-        """Whether a transaction is to stream so many bytes of writes. Where memory is short, it does so sooner."""
+        """Whether a transaction is to stream `size` bytes of writes. Where memory is short, it does so sooner."""
         return size > self.stream_size or (size > GRANT_BYTES and size > self.room // STREAM_PART)
 
     @property
     def locks_max(self) -> int:
-        """So many keys may a transaction remember now. Many large ones at once each get fewer."""
+        """The number of keys that a transaction may remember now. Many large ones at once each get fewer."""
         return self._locks_max or max(LOCKS_MIN, self.room // LOCKS_PART // STREAMED_BYTES)
 
     def are_many(self, keys: int) -> bool:
-        """Whether a transaction is to forget so many keys."""
+        """Whether a transaction that remembers this number of keys has to forget them."""
         return keys >= (self._locks_max or LOCKS_MIN) and keys >= self.locks_max
 
     def take(self, size: int) -> None:
-        """Have so many bytes more. Raises QueryError 53200 when there are not as many."""
+        """Have `size` bytes more. Raises QueryError 53200 when there are not as many."""
         if self.used + size > self.limit:
             raise QueryError(
                 "out of memory",
@@ -83,7 +83,7 @@ class WriteMemory:
         self.used += size
 
     def give(self, size: int) -> None:
-        """Have so many bytes less."""
+        """Have `size` bytes less."""
         self.used -= size
 
 
@@ -179,14 +179,14 @@ class WriteBuffer:
         self.changes += 1
 
     def keep_only(self, count: int) -> None:
-        """So many keys are left of those without a value here, and those that statements must not see."""
+        """`count` keys are left of those without a value here, and those that statements must not see."""
         kept = min(self._kept, (count + sum(len(one.recent) for one in self.all_hidden())) * STREAMED_BYTES)
         self._size -= self._kept - kept
         self._kept = kept
         self._give_spare()
 
     def _grant(self, size: int) -> bool:
-        """Have room for so many bytes in all; whether that took more memory. Raises QueryError 53200."""
+        """Have room for `size` bytes in all; whether that took more memory. Raises QueryError 53200."""
         if size <= self._granted:
             return False
         more = size - self._granted + GRANT_BYTES

@@ -46,7 +46,7 @@ def goal(seen: View, state: ShardState, *move: int) -> tuple[list[int], list[int
 )
 def test_a_machine_gets_one_replica(count: int, voters: list[int], learners: list[int]) -> None:
     assert goal(view(count), shard(11)) == (voters, learners)
-    assert view(count).settled(shard(*voters, learners=tuple(learners)))
+    assert view(count).is_fully_placed(shard(*voters, learners=tuple(learners)))
 
 
 def test_the_meta_shard_stays_with_first_processes_and_has_five_voters_on_five_machines() -> None:
@@ -93,5 +93,5 @@ def test_observers_of_an_earlier_version_vote_and_lose_their_copies() -> None:
     assert like_its_machine(replace(second, observer=True), [first]) == second
     for number in (0, 1):
         copied = shard(11, learners=(12, 13), number=number)
-        assert not view(1).settled(copied)
+        assert not view(1).is_fully_placed(copied)
         assert goal(view(1), copied) == ([11], [])

@@ -123,7 +123,7 @@ def test_the_healthy_voters_keep_their_votes_while_a_machine_is_missing() -> Non
     for down in ((), (3,)):
         seen = view(1, 2, 3, draining=(3,), down=down)
         assert goal(seen, shard(1, 2, 3)) == goal(seen, shard(1, 2)) == Goal(nodes(1, 2), nodes())
-        assert seen.settled(shard(1, 2))
+        assert seen.is_fully_placed(shard(1, 2))
     assert goal(view(1, 2, 3, 4, 5, draining=(5,), factor=5), shard(1, 2, 3, 4, 5)).voters == nodes(1, 2, 3, 4)
     assert goal(view(1, 2, 3, 4, 5, draining=(5,), localities={}), shard(1, 2, 3, 4, 5, number=0)).voters == nodes(
         1, 2, 3, 4

@@ -49,7 +49,7 @@ def test_tiny_shards_are_spread_and_then_stay(machines: int, processes: int, sha
     assert all(due <= led[node] <= due + 1 for node in model.able()[1:]), led
     assert led[NodeId(1)] <= due, "the controller has work of its own"
     assert max(held.values()) <= due * model.factor + 1, held
-    assert all(model.view().settled(one) for one in data), "no machine has two replicas of a shard"
+    assert all(model.view().is_fully_placed(one) for one in data), "no machine has two replicas of a shard"
     calm, steps = model.shards, model.score.moves + model.score.transfers
     for _ in range(70):
         model.shards = {n: one._replace(load=calm[n].load) for n, one in model.shards.items()}

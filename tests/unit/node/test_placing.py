@@ -59,7 +59,7 @@ def _at_rest(controller: ClusterController) -> bool:
     return (
         len(sights) == 4
         and not any(plan)
-        and all(one.leader and not one.changing and controller.view().settled(one.state) for one in sights)
+        and all(one.leader and not one.changing and controller.view().is_fully_placed(one.state) for one in sights)
     )
 
 

@@ -69,7 +69,7 @@ class ShardMerger:
         if not controller.map.whole or len(shards) < len(known):
             return None
         load = fair_load(view, shards, config.max_shard_load) if config.max_shard_load and len(view.able) > 1 else 0
-        busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.settled(one)}
+        busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.is_fully_placed(one)}
         limits = Limits(config.max_shard_size, load, MERGED_BYTES_MAX)
         found = small_neighbours(shards, limits, busy, sticky_of(controller.map.rows.values()))
         epochs = {shard.id: shard.epoch for shard in known}

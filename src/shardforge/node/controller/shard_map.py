@@ -130,7 +130,7 @@ class ShardMap:
             except DatabaseError as error:
                 log.debug("the shard map is not up to date yet: %s", error)
                 lull.end()
-            settled = self.whole and all(row.settled for row in self.rows.values())
+            settled = self.whole and all(row.is_decided for row in self.rows.values())
             if self._working or not settled:
                 lull.end()
             await self._clock.sleep(TICK_SECONDS if settled else RETRY_SECONDS)
@@ -138,7 +138,7 @@ class ShardMap:
     async def keep_up(self) -> None:
         """Begin to settle what is half done, and write down the shards whose rows are missing or out of date."""
         doubtful = self.busy
-        for row in [row for row in self.rows.values() if not row.settled]:
+        for row in [row for row in self.rows.values() if not row.is_decided]:
             if doubtful.isdisjoint(_concerned(row)):
                 _ = self._begin(_concerned(row), partial(self._settle, row))
             doubtful.update(_concerned(row))
@@ -164,7 +164,7 @@ class ShardMap:
             new |= {row.id: shardmap.kept_sticky(row, self.rows.get(row.id)) for row in rows}
             values = {shardmap.shard_key(row.id): shardmap.encode_row(row) for row in new.values()}
             deleted = dict.fromkeys(map(shardmap.shard_key, gone))
-            self.rows |= {row.id: row for row in new.values() if not row.settled}  # a failed commit may have counted
+            self.rows |= {row.id: row for row in new.values() if not row.is_decided}  # a failed commit may have counted
             await self._stored.write({NEXT_ID: self._next_id.to_bytes(8), **values, **deleted})
             self.rows = {shard: row for shard, row in (self.rows | new).items() if shard not in gone}
 
@@ -188,7 +188,7 @@ class ShardMap:
     async def _reshape(self, shards: Sequence[ShardId], work: Callable[[], Awaitable[T]]) -> T:
         while earlier := [self._working[shard] for shard in shards if shard in self._working]:
             await asyncio.wait(earlier)
-        if any(not row.settled and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
+        if any(not row.is_decided and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
             raise ConsensusError(f"what shard {shards[0]} is now is still to be written down", hint="Try again.")
         if not self._closed:
             task = self._begin(shards, work)

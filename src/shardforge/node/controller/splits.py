@@ -38,7 +38,7 @@ SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
 BUSY_TICKS = 4
 """A shard is split after it has been overloaded for this many rounds. Each calm round takes one off."""
 FIRST_BUSY_TICKS = 15
-"""A cluster's only shard waits for so many: a burst is not worth commits over several shards from then on."""
+"""A cluster's only shard waits for this many: a burst is not worth commits over several shards from then on."""
 
 log = logging.getLogger("shardforge.cluster")
 

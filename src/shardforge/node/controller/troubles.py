@@ -15,7 +15,7 @@ class Troubles(NamedTuple):
     """Those of one moment."""
 
     links: Mapping[Link, bool] = {}
-    """See `Connectivity.faults`."""
+    """The distrusted links between running nodes, and whether each is cut now."""
     sick: Mapping[NodeId, Symptom] = {}
 
     def slow_disks(self, seconds: float = 0.0) -> frozenset[NodeId]:

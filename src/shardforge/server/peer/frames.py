@@ -121,7 +121,7 @@ class FrameReader:
         """The bytes that are held, as they came."""
         self._held = 0
         self._needed = 0
-        """Do not look at the pieces before they have so many bytes."""
+        """Do not look at the pieces before they have this many bytes."""
         self._large = b""
         """The header of a large frame, whose payload alone is in the pieces; empty: there is none."""
         self._payload_bytes_max = payload_bytes_max

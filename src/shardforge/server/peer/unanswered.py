@@ -35,7 +35,7 @@ class UnansweredCalls:
         self._timer_due = inf
 
     def begin(self, method: str, seconds: float) -> Unanswered:
-        """A call that is about to be made, and fails after so many seconds."""
+        """A call that is about to be made, and fails after `seconds`."""
         loop = asyncio.get_running_loop()
         due = loop.time() + seconds
         self._last_id = call_id = self._last_id + 1

@@ -37,7 +37,7 @@ LAST_WORD_SECONDS = 10.0
 log = logging.getLogger("shardforge.pgwire")
 
 LARGE_READ: Final = 32 * 1024
-"""After a read of so many bytes, the event loop serves others before it reads this client again."""
+"""After a read of this many bytes, the event loop serves others before it reads this client again."""
 
 
 class Connection(asyncio.Protocol):

@@ -299,9 +299,9 @@ class Conversation:
         if kind == SYNC:
             self._skipping = False
         work = begun or (self._carry_out(kind, body) if self.is_half_done() else self._answer_whole(kind, body))
-        await self._settled(kind, work)
+        await self._run_and_report(kind, work)
 
-    async def _settled(self, kind: int, work: Awaitable[None]) -> bool:
+    async def _run_and_report(self, kind: int, work: Awaitable[None]) -> bool:
         """Whether the work for a message succeeds. If not, the client is told why."""
         failure: DatabaseError | None = None
         try:

@@ -425,7 +425,7 @@ class Extended:
 
     @staticmethod
     def _tag(portal: Portal, count: int) -> str:
-        """The tag after so many rows of a portal."""
+        """The tag after `count` rows of a portal."""
         prepared = portal.prepared
         if prepared is None:
             return f"SELECT {count}"

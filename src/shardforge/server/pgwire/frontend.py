@@ -98,7 +98,7 @@ class MessageReader:
         """The bytes held, as they came: a large message is put together once, when all of it is there."""
         self._held = 0
         self._needed = 0
-        """Do not look at the pieces before they have so many bytes."""
+        """Do not look at the pieces before they have this many bytes."""
         self._large = b""
         """The first bytes of a large message, whose body alone is in the pieces; empty: there is none."""
         self.starting = True

@@ -223,7 +223,7 @@ class Output:
         self._size += len(message)
 
     def suspend(self, count: int) -> None:
-        """PortalSuspended, after so many rows."""
+        """PortalSuspended, after `count` rows."""
         self.tag = "SELECT 1" if count == 1 else f"SELECT {count}"
         self.add(backend.PORTAL_SUSPENDED)
 

@@ -27,7 +27,7 @@ from shardforge.storage.rows.packing import VALUE, Packing, packing_of
 Row = tuple[Any, ...]
 
 _PIECE_BYTES: Final = 1 << 17
-"""The writer yields after so many bytes."""
+"""The writer yields after this many bytes."""
 _LARGE_BYTES: Final = 1 << 20
 """A value or a row of more bytes is not copied into one piece with others."""
 

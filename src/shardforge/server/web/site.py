@@ -96,7 +96,7 @@ class Site:
         self._tls = web_context(self._sessions.config.security)
 
     def for_first_byte(self, first: bytes) -> Choice:
-        """See `Protocols`."""
+        """Choose between HTTP and HTTPS for a new connection, by its first byte."""
         server: Any = self._runner.server
         if first == b"\x16":
             return None if self._tls is None else server, self._tls

@@ -46,27 +46,27 @@ class MemoryPlace:
         self._objects: dict[str, bytes] = {}
 
     async def put(self, name: str, data: bytes) -> None:
-        """See `Place`."""
+        """Store an object, and replace an older one of that name."""
         self._objects[name] = data
 
     async def put_new(self, name: str, data: bytes) -> None:
-        """See `Place`."""
+        """Store an object, unless there is one of that name."""
         self._objects.setdefault(name, data)
 
     async def get(self, name: str) -> bytes | None:
-        """See `Place`."""
+        """Return an object, or None if there is none."""
         return self._objects.get(name)
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        """See `Place`."""
+        """Return `length` bytes of an object from `start` on."""
         return self._objects[name][start : start + length]
 
     async def names(self, prefix: str = "") -> dict[str, int]:
-        """See `Place`."""
+        """List the objects whose names have the prefix, with their sizes."""
         return {name: len(data) for name, data in self._objects.items() if name.startswith(prefix)}
 
     async def delete(self, names: Iterable[str]) -> None:
-        """See `Place`."""
+        """Remove those of the objects that exist."""
         for name in names:
             self._objects.pop(name, None)
 
@@ -81,37 +81,37 @@ class AskedCluster:
         return self._client.ask(lambda instance: call(LocalCluster(instance)))
 
     async def hold(self, name: str) -> Held:
-        """See `Cluster`."""
+        """Ask a node to protect old versions from now on."""
         return await self._ask(lambda cluster: cluster.hold(name))
 
     async def keep(
         self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
     ) -> None:
-        """See `Cluster`."""
+        """Ask a node to renew the protection."""
         await self._ask(lambda cluster: cluster.keep(name, timestamp, seconds, versions=versions, since=since))
 
     async def release(self, name: str) -> None:
-        """See `Cluster`."""
+        """Ask a node to end the protection."""
         await self._ask(lambda cluster: cluster.release(name))
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
-        """See `Cluster`."""
+        """Ask a node for a page of row versions."""
         return await self._ask(lambda cluster: cluster.read(wanted, cursor))
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """See `Cluster`."""
+        """Ask a node to begin a restore, or to go on with it."""
         return await self._ask(lambda cluster: cluster.begin_restore(name, catalog, wanted))
 
     async def write(self, name: str, data: bytes, position: bytes) -> None:
-        """See `Cluster`."""
+        """Give a node rows of a restore."""
         await self._ask(lambda cluster: cluster.write(name, data, position))
 
     async def finish_restore(self, name: str) -> None:
-        """See `Cluster`."""
+        """Ask a node to make what was restored visible."""
         await self._ask(lambda cluster: cluster.finish_restore(name))
 
     async def cancel_restore(self, name: str) -> None:
-        """See `Cluster`."""
+        """Ask a node to remove what was restored."""
         await self._ask(lambda cluster: cluster.cancel_restore(name))
 
 

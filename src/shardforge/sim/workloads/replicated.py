@@ -158,7 +158,7 @@ class SlotReader(_Published):
         await asyncio.sleep(client.random.choice((0, 0, 0, 4)))
 
     async def _read(self, asked: int, patience: float, seconds: float, session: Session) -> None:
-        """Read from a position on, for so many seconds or new rows."""
+        """Read from a position on, for `seconds`, or until enough new rows have come."""
         assert session.instance.upstreams is not None, "the node serves"
         above = f"SELECT FROM pg_replication_slots WHERE restart_lsn > '{pgoutput.lsn_text(self._last_row)}'"
         if self._last_row and self._last_commit >= self._position and await rows_of(session, above):

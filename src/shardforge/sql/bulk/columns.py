@@ -23,9 +23,9 @@ from shardforge.storage.rows.versions import Seen
 
 FILE_ROWS: Final = 1 << 17
 FILE_BYTES: Final = 32 << 20
-"""A file ends with so many rows or bytes, and the node takes it in while the next one is made."""
+"""A file ends with this many rows or bytes, and the node takes it in while the next one is made."""
 KEPT_ROWS: Final = 1 << 20
-"""A file of fingerprints ends with so many."""
+"""A file of fingerprints ends with this many."""
 _MIXERS: Final = (np.uint64(0xBF58_476D_1CE4_E5B9), np.uint64(0x94D0_49BB_1331_11EB))
 """The constants of SplitMix64."""
 

@@ -22,7 +22,7 @@ from shardforge.sql.bulk.texts import DoubtError
 from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
 
 PORTION_ROWS: Final = 500
-"""So many rows a session writes between two pauses: some milliseconds."""
+"""This many rows a session writes between two pauses: some milliseconds."""
 RUN_BYTES: Final = 48 << 20
 """So much of what is kept stays in memory."""
 

@@ -21,7 +21,7 @@ from shardforge.sql.bulk.messages import Seen, Twice
 from shardforge.storage.rows.rowblocks import Mask
 
 HASHES_AT_ONCE: Final = 1 << 23
-"""So many hashes are sorted in memory."""
+"""This many hashes are sorted in memory."""
 _SCHEMA: Final = pa.schema([("key", pa.binary()), ("row", pa.int64())])
 _HASH: Final = np.dtype([("hash", np.int64), ("row", np.int64)])
 
@@ -92,7 +92,7 @@ def _stored(path: str) -> Iterator[tuple[pa.Array, npt.NDArray[np.int64]]]:
 
 
 def _twice_in(file: IO[bytes], part: int, parts: int) -> Twice | None:
-    """The earliest among the keys whose hash falls into one of so many parts."""
+    """The earliest among the keys whose hash falls into one of `parts` parts."""
     file.seek(0)
     found = []
     while len(some := np.fromfile(file, _HASH, HASHES_AT_ONCE)):

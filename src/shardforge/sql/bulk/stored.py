@@ -21,7 +21,7 @@ from shardforge.storage.sst.long_scans import pairs_between
 from shardforge.storage.sst.pairs import Pairs, pairs_of
 
 BLOCK_ROWS: Final = 1 << 12
-"""So many stored rows are asked for at once, where they are not read from files."""
+"""This many stored rows are asked for at once, where they are not read from files."""
 
 
 def stored_rows(

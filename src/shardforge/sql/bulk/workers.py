@@ -100,22 +100,22 @@ class InPlace:
         self._job: Any = None
 
     def begin(self, request: Request) -> None:
-        """See `Worker`."""
+        """Make the job in this process."""
         self._job = _job_of(request)
 
     def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
-        """See `Worker`."""
+        """Call a method of the job directly."""
         del kind
         return getattr(self._job, method)(*arguments)
 
     def end(self) -> None:
-        """See `Worker`."""
+        """Close the job, if there is one."""
         if self._job is not None:
             self._job.close()
             self._job = None
 
     def stop(self) -> None:
-        """See `Worker`."""
+        """Close the job. There is no process to stop."""
         self.end()
 
 
@@ -133,15 +133,15 @@ class Process:
         )
 
     def begin(self, request: Request) -> None:
-        """See `Worker`."""
+        """Give the process a job."""
         self._ask("begin", (request,))
 
     def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
-        """See `Worker`."""
+        """Have the process call a method of its job, and decode the result as `kind`. Raises WorkerError."""
         return msgspec.msgpack.decode(self._ask(method, arguments), type=kind)
 
     def end(self) -> None:
-        """See `Worker`."""
+        """Tell the process that its job is over."""
         self._ask("end", ())
 
     def _ask(self, method: str, arguments: tuple[Any, ...]) -> bytes:
@@ -163,7 +163,7 @@ class Process:
         return answer[1:]
 
     def stop(self) -> None:
-        """See `Worker`."""
+        """Kill the process, and close its pipes."""
         self._process.kill()
         self._process.wait()
         for pipe in (self._process.stdin, self._process.stdout):

@@ -554,7 +554,7 @@ class Database(msgspec.Struct, frozen=True):
 
     @property
     def postgresql_version(self) -> int:
-        """The major version that the database tells, and whose catalog tables it has."""
+        """The major version that the database reports, and whose catalog tables it has."""
         return int(self.settings.get(0, {}).get(VERSION_SETTING, DEFAULT_VERSION))
 
 

@@ -1,7 +1,7 @@
 """Access lists: the privileges granted on objects, and the default privileges of future objects.
 
 PostgreSQL 17 added MAINTAIN to a table's ALL. An item with all seven older rights therefore implies MAINTAIN once its
-database tells 17, as it would after a dump and a restore. So a change of the version rewrites no list.
+database reports 17, as it would after a dump and a restore. So a change of the version rewrites no list.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     order: str = ""
     """The order of texts in the bounds of ranges, with its version; "" for byte order."""
     digest: str = ""
-    """As `IndexColumn.digest`."""
+    """The digest of the library ICU that has made the keys of the bounds. Releases up to 0.4.0 store none."""
 
     @property
     def recorded_order(self) -> str:

@@ -312,7 +312,7 @@ class CatalogSnapshot:
 
     @property
     def virtual(self) -> Mapping[tuple[str, str], VirtualTable]:
-        """The catalog tables of the version that the database tells, by schema and name."""
+        """The catalog tables of the version that the database reports, by schema and name."""
         return self.virtual_by_version.get(self.database.postgresql_version, {})
 
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:

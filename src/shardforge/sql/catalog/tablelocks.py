@@ -141,7 +141,7 @@ class Everywhere(Protocol):
         ...
 
     async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
-        """As `TableLocks.outlast`."""
+        """Return when the present holders that conflict with `mode` have given the table up."""
         ...
 
     def released(self, owner: LockOwner) -> None:

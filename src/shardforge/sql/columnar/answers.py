@@ -122,6 +122,6 @@ def _quotients(
 
 
 def _scaler(scale: int) -> Callable[[Decimal], Decimal]:
-    """Gives a number so many digits after the point. None is lost: there were as many, or zeros."""
+    """Gives a number `scale` digits after the point. None is lost: there were as many, or zeros."""
     unit = Decimal(1).scaleb(-scale)
     return lambda value: value.quantize(unit, context=EXACT)

@@ -58,7 +58,7 @@ RETRY_SECONDS = 10.0
 SMALL_FILE_BYTES = 16 << 20
 """A file up to this size stays, however little of it is used."""
 SHRUNK = 4
-"""A table or the file has shrunk when less than one part in so many is left."""
+"""A table or the file has shrunk when less than one part in this many is left."""
 
 log = logging.getLogger("shardforge.columns")
 

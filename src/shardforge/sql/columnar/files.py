@@ -14,7 +14,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.columnar.arrow_texts import TextsOf
 
 GROUP_BYTES: Final = 32 * 1024 * 1024
-"""A row group of a Parquet file is written when it has so many bytes in memory."""
+"""A row group of a Parquet file is written when it has this many bytes in memory."""
 READ_ROWS: Final = 10_000
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"

@@ -35,7 +35,7 @@ WORKER_ROWS = 50_000
 """The node reads fewer rows sooner than a worker has begun."""
 BLOCK_ROWS: Final = 60_000
 BLOCK_BYTES: Final = 32 << 20
-"""So many rows or bytes that the node has read go into DuckDB at once."""
+"""This many rows or bytes that the node has read go into DuckDB at once."""
 
 Step = Callable[[Cursor], None]
 

@@ -25,7 +25,7 @@ from shardforge.sql.columnar.table_copy import definition_of
 from shardforge.telemetry.usage import Usage
 
 AHEAD_ROWS = 100_000
-"""A table of so many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""
+"""A table of this many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""
 TICK_SECONDS = 0.25
 """The node is quiet when nothing was committed for so long, and no transaction is open."""
 FOLD_SECONDS = 10.0

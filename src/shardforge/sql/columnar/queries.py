@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 Part: TypeAlias = "tuple[pa.RecordBatch, Sequence[Answer]]"
 
 VALUES_OF_ROWS_MIN: Final = 1_250_000
-"""DuckDB reads about so many values in the time that `columns.rows_min` rows take."""
+"""DuckDB reads about this many values in the time that `columns.rows_min` rows take."""
 BACKLOG_MIN: Final = 500
-"""A query folds so many changes of a table in, or one for every `ROWS_A_CHANGE` rows that it has read."""
+"""A query folds this many changes of a table in, or one for every `ROWS_A_CHANGE` rows that it has read."""
 ROWS_A_CHANGE: Final = 10
 
 # These times, in seconds, decide whether a query waits for its tables.
@@ -196,7 +196,7 @@ class ArrowAnswers:
         self._writers = writers
 
     def takes(self, query: tree.Query, run: Run) -> bool:
-        """As `ColumnarQueries.takes`."""
+        """Whether columns can answer a large query, in any order of its rows."""
         return self._queries.takes(query, run, ordered=False)
 
     def patience(self, run: Run, seconds: float, values: float) -> float:

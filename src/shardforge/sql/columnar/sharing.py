@@ -220,7 +220,7 @@ class SharedCopy:
         """The first process notes this with each call."""
 
     def rows_of(self, table: Table) -> int:
-        """See `ColumnarCopy.rows_of`."""
+        """Return the number of a table's rows, by its copy or by its statistics, or 0 if it is unknown."""
         found = self._ready.get(number_of(table))
         return int(max(0, self._catalog.estimated_rows(table))) if found is None else found[1]
 
@@ -234,7 +234,7 @@ class SharedCopy:
         return 0 if found and (found[0] is table or definition_of(found[0]) == definition_of(table)) else None
 
     def prepare(self, table: Table, snapshot: Timestamp | None = None) -> asyncio.Task[None] | None:
-        """See `ColumnarCopy.prepare`."""
+        """Return the task that brings a table up to date in the background, or None if that is not possible now."""
         number, now = number_of(table), self._clock.monotonic_ns()
         self._retry_ns = {one: at for one, at in self._retry_ns.items() if at > now}
         if number not in self._preparing and number not in self._retry_ns and not table.temporary_session:

@@ -21,7 +21,7 @@ from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_USECS, USECS_PER_S
 END: Final = 600 << 22
 """A second of the year 2049. Rows answer a query that meets a later moment, or one before 1970."""
 _STEP: Final = 4 * 86_400
-"""No zone has changed its offset twice within so many seconds since 1970."""
+"""No zone has changed its offset twice within this many seconds since 1970."""
 TEXT_MAX: Final = 60_000
 """The SQL of a moment is written out four times, and may hold such lists itself."""
 _BUCKET_BITS: Final = (22, 21, 20, 19)

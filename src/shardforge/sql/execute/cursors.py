@@ -36,7 +36,7 @@ class Cursor(ABC):
     async def next(self, goal: int) -> list[Row] | None:
         """Some rows, at least one; None at the end, after which it is not asked again. The list must not be changed.
 
-        `goal` is at least 1: so many rows will surely be taken. More or fewer may come, and more may be asked for.
+        `goal` is at least 1: that many rows will surely be taken. More or fewer may come, and more may be asked for.
         """
 
     @abstractmethod

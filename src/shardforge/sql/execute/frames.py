@@ -187,7 +187,7 @@ class FrameFinder:
 
 
 def _within(bounds: Iterable[int], total: int) -> Numbers:
-    """One bound for each of so many rows."""
+    """One bound for each of `total` rows."""
     return array("q", (min(max(bound, 0), total) for _, bound in zip(each(range(total)), bounds, strict=True)))
 
 

@@ -15,15 +15,15 @@ from shardforge.sql.execute.context import LargeQueries, ManyRowsError, Run
 from shardforge.sql.plan import costs, nodes
 
 LOOK_ROWS: Final = 1000
-"""A query whose tables are being copied looks after so many rows whether they are there."""
+"""A query whose tables are being copied looks after this many rows whether they are there."""
 SURE_FACTOR: Final = 4
-"""A plan whose estimate is so many times the cost of columns goes there after half as many rows."""
+"""A plan whose estimate is this many times the cost of columns goes there after half as many rows."""
 SHORT_FACTOR: Final = 3
-"""A plan that a LIMIT is expected to end sooner than columns would may read so many times as many rows."""
+"""A plan that a LIMIT is expected to end sooner than columns would may read this many times as many rows."""
 KNOWN_MAX: Final = 16
-"""So many sets of parameters are remembered with which a query was large."""
+"""This many sets of parameters are remembered with which a query was large."""
 KNOWN_RUNS: Final = 20
-"""After so many runs such a set begins with rows again, as the data may have changed."""
+"""After this many runs such a set begins with rows again, as the data may have changed."""
 
 
 class LargeQuery:

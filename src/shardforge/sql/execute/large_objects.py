@@ -91,7 +91,7 @@ class LargeObjectStore:
         return 0
 
     async def read(self, transaction: Transaction, oid: int, offset: int, length: int) -> bytes:
-        """So many bytes from `offset` on, or what there is of them."""
+        """`length` bytes from `offset` on, or what there is of them."""
         if length <= 0:
             return b""
         end = offset + length

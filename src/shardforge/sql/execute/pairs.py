@@ -18,7 +18,7 @@ from shardforge.txn.coordinator import RemoteFilter
 
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
-"""About so many entries of all spans are in memory while the spans are merged."""
+"""About this many entries of all spans are in memory while the spans are merged."""
 _SIEVED_MIN: Final = 8
 """Fewer rows are fetched sooner than the spans of all buckets are made."""
 

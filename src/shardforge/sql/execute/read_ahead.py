@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.operators.scans import TableScanOperator
 
 SHARE_MIN: Final = 16
-"""The outer rows share a batch of entries. Each gets at least so many, if its scan wants them."""
+"""The outer rows share a batch of entries. Each gets at least this many, if its scan wants them."""
 
 
 class ReadAhead:

@@ -40,7 +40,7 @@ _OPERATORS: Final[dict[Any, str]] = {
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LEAVES: Final = (tree.Const, tree.Param, tree.ColumnRef, tree.Relabel)
 _SPARED_MIN: Final = 3
-"""The rest of a condition has its own decoding if that spares so many columns of the rows that fail."""
+"""The rest of a condition has its own decoding if that spares this many columns of the rows that fail."""
 
 
 @final

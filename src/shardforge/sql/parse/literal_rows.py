@@ -30,7 +30,7 @@ NAME: Final = "LiteralRows"
 ITEMS_MIN: Final = LITERALS_MAX
 """Shorter lists stay as they are: their statements may have a plan without their literals."""
 CHANGED_ROWS_MIN: Final = 16
-"""The VALUES of a change are long from so many rows on: clients send any number, and each would need its own plan."""
+"""The VALUES of a change are long from this many rows on: clients send any number, and each would need its own plan."""
 
 _TEMPLATE_MAX: Final = 10_000
 """Characters of a marked text whose plan is kept."""
@@ -126,7 +126,7 @@ class Marked(NamedTuple):
             if isinstance(found, Members) or found.has_parameters:
                 return None
             text = text.replace(mark, "\0")
-            shapes.append((found.forms, found.count.bit_length() // 2))  # a plan suits about so many rows
+            shapes.append((found.forms, found.count.bit_length() // 2))  # a plan suits about this many rows
         return text, *shapes
 
     def restored(self, node: Node, text: str) -> tuple[Node, str, Marked] | None:

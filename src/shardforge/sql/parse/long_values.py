@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from shardforge.scheduler.yielding import each, free_later, yield_point
 
 _BLOCK_CELLS: Final = 1000
-"""About so many cells are read, converted or freed between two yields."""
+"""About this many cells are read, converted or freed between two yields."""
 _WINDOW: Final = 1 << 20
 """Characters that are looked at in one call. A list with a longer cell is left to the parser."""
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
@@ -119,7 +119,7 @@ class LongValues:
 
 
 def read_values(text: str, start: int, rows_min: int, cells_min: int) -> tuple[int, LongValues | None]:
-    """The end of the cells that begin at `start`, behind a bracket; and their rows, if these are so many and even."""
+    """The end of the cells that begin at `start`, behind a bracket; and their rows, if these are enough and even."""
     numbers: dict[tuple[int, Kind, str], int] = {}
     cells = Cells()
     forms: list[int] = []

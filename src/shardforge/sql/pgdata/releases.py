@@ -1,4 +1,4 @@
-"""The major versions of PostgreSQL that a database can tell its clients. PURE."""
+"""The major versions of PostgreSQL that a database can report to its clients. PURE."""
 
 from __future__ import annotations
 

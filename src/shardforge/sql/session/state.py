@@ -89,7 +89,7 @@ class SessionState(Process):
         self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
         self._gaps = GapNotices(instance, settings, self._current_catalog, self.notice)
-        settings.tell_version(instance.catalog.current(database).database.postgresql_version)
+        settings.report_version(instance.catalog.current(database).database.postgresql_version)
         settings.catalog_now = self.catalog_functions
         settings.follows = instance.is_stale and not instance.standby
 
@@ -130,7 +130,7 @@ class SessionState(Process):
         """The present scope of names; the same object as long as the scope is the same."""
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
-            self.settings.tell_version(catalog.database.postgresql_version)
+            self.settings.report_version(catalog.database.postgresql_version)
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 

@@ -27,7 +27,7 @@ VALUE_BYTES_MAX: Final = 256
 _APPEARANCES_MIN: Final = 6
 """The share of a value that was met in fewer places is mostly chance."""
 _MEASURED: Final = 256
-"""The mean width is that of about so many values."""
+"""The mean width is that of about this many values."""
 _SELF_ORDERED: Final = frozenset(
     {"bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "text", "bytea", "uuid", "enum"}
 )

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics
 from shardforge.sql.statistics.analysis import is_summarized
 
 FEW_ROWS: Final = 50
-"""So many rows more or less change no plan. It is PostgreSQL's autovacuum_analyze_threshold too."""
+"""This many rows more or less change no plan. It is PostgreSQL's autovacuum_analyze_threshold too."""
 _CHANGED_SHARE: Final = 0.1
 _TINY: Final = 200
 """The values of a table with fewer rows change no plan."""

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 _TAIL_WEIGHT: Final = 0.7
 """The place between the two bounds with the least worst error over Zipf, power and log-normal distributions."""
 _TRUSTED: Final = 30
-"""With so many values that were seen twice, the measured skew counts half."""
+"""With this many values that were seen twice, the measured skew counts half."""
 
 END: Final = object()
 

@@ -55,7 +55,7 @@ DRIFT_SECONDS_MAX: Final = 60.0
 """While values keep changing, the time between two revisions doubles up to this."""
 _FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
-"""A table that has not doubled is left alone for so many times as long as its sample took."""
+"""A table that has not doubled is left alone for this many times as long as its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
 _CHECK_ROWS: Final = 600
 """The size of the sample that tells whether an earlier controller has left changes behind."""

@@ -25,7 +25,7 @@ from shardforge.txn.coordinator import Transaction
 
 SAMPLE_ROWS: Final = 12_000
 _WHOLE_FACTOR: Final = 2.5
-"""A table with up to so many times the rows of the sample is read whole, and its count is exact."""
+"""A table with up to this many times the rows of the sample is read whole, and its count is exact."""
 _VALUES_MAX: Final = 400_000
 """The sample of a table with many columns has fewer rows."""
 _BYTES_MAX: Final = 16 << 20
@@ -35,7 +35,7 @@ _BLOCK: Final = 32
 _WIDTH_MIN: Final = 8
 _SPANS_AT_ONCE: Final = 32
 _RARE: Final = 8
-"""A colocated table is searched again, four times as widely, if it has fewer than one in so many of the rows."""
+"""A colocated table is searched again, four times as widely, if it has fewer than one in this many of the rows."""
 
 Pair = tuple[bytes, bytes]
 
@@ -234,7 +234,7 @@ def _middle(first: bytes, last: bytes) -> bytes:
 
 
 def _thinned(weights: Sequence[float], most: int, random: Random) -> Iterator[tuple[int, float]]:
-    """The places and new weights of about so many items, evenly spread, which stand for all.
+    """The places and new weights of about `most` items, evenly spread, which stand for all.
 
     The choice is random within each step: a fixed stride would take the same half of each stretch.
     """

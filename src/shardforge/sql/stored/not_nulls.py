@@ -1,7 +1,7 @@
 """NOT NULL as a constraint with a name, as PostgreSQL 18 has it.
 
-A column stores a `NotNull` only if it was made by a form of 18, or in a database that tells 18. Any other NOT NULL gets
-the name and the origin that 18 would have given it.
+A column stores a `NotNull` only if it was made by a form of 18, or in a database that reports 18. Any other NOT NULL
+gets the name and the origin that 18 would have given it.
 """
 
 from __future__ import annotations

@@ -272,7 +272,7 @@ class StatementRows:
         return lists is not None and len(lists) == 1
 
     def _given(self, count: int) -> list[str]:
-        """The columns of `new` that so many values are for."""
+        """The columns of `new` that `count` values are for."""
         found = self._written([item["ResTarget"]["name"] for item in self.node.get("cols", [])])
         found = found or shown_columns(self._named)[:count]
         if len(found) < count:

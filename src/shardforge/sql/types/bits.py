@@ -68,7 +68,7 @@ def _send(value: str) -> bytes:
 
 
 def bit_coercion(length: int, explicit: bool) -> Coercion:
-    """Exactly so many bits: an explicit cast cuts or fills on the right."""
+    """Exactly `length` bits: an explicit cast cuts or fills on the right."""
 
     def coerce(value: str) -> str:
         if len(value) == length:

@@ -120,7 +120,7 @@ offsets_of: Final = lru_cache(maxsize=32)(Offsets)
 
 
 def _digits(out: BytesWriter, value: i64, count: i64) -> None:
-    """So many decimal digits of a number that is not negative."""
+    """`count` decimal digits of a number that is not negative."""
     at: i64 = len(out) + count
     for _ in range(count):
         out.append(48)

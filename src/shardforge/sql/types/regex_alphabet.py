@@ -76,11 +76,11 @@ class _ByClass(Alphabet):
         return table
 
     def text(self, text: str) -> str:
-        """See `Alphabet`."""
+        """Translate a text into this alphabet."""
         return text if text.isascii() else sliced.changed(text, lambda piece: piece.translate(self._table))
 
     def run(self, low: int, high: int) -> Ranges:
-        """See `Alphabet`."""
+        """Translate the characters from `low` to `high` into this alphabet."""
         found = [(low, min(high, _BEYOND_ASCII - 1))] if low < _BEYOND_ASCII else []
         for runs in self._kinds.values() if high >= _BEYOND_ASCII else ():
             first = bisect_right(runs, low, key=lambda item: item[0][-1] + 1)
@@ -91,7 +91,7 @@ class _ByClass(Alphabet):
         return tuple(found)
 
     def members_of(self, name: str) -> Ranges:
-        """See `Alphabet`."""
+        """Return the characters of a named class, in this alphabet."""
         own = takewhile(lambda run: run[0] < _BEYOND_ASCII, letters.members_of(name))
         plain = [(low, min(high, _BEYOND_ASCII - 1)) for low, high in own]
         kinds = [runs for kind, runs in self._kinds.items() if name in kind]

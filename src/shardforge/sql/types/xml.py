@@ -18,7 +18,7 @@ _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']")
 _VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']")
 _SPACE: Final = re.compile(r"\s*+")
 _PIECE: Final = 1 << 17
-"""Expat reads so many characters in a few milliseconds."""
+"""Expat reads this many characters in a few milliseconds."""
 _TOKEN_BYTES_MAX: Final = 10_000_000
 """The size limit of a tag or comment, as in libxml2. Expat rereads an unfinished one with each piece."""
 _KEPT_MAX: Final = 100_000

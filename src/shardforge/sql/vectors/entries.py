@@ -107,7 +107,7 @@ class Entries:
         self.graph = None
 
     def _with_dead(self, count: int) -> int:
-        """How many slots have so many live ones among them."""
+        """How many slots have `count` live ones among them."""
         return count * len(self.keys) // max(len(self.slots), 1)
 
     def is_quick(self, count: int, breadth: int) -> bool:

@@ -18,7 +18,7 @@ import numpy as np
 from shardforge.sql.types.contrib.vector_metrics import COSINE, INNER_PRODUCT, JACCARD, L1, L2, Metric
 
 SMALL_NUMBERS: Final = 2_000_000
-"""So many numbers are compared in under a millisecond. A graph that has no more links none."""
+"""This many numbers are compared in under a millisecond. A graph that has no more links none."""
 TAIL_ROWS: Final = 256
 """The newest vectors stay in the tail, where a search cannot miss them."""
 BLOCK_NUMBERS: Final = 2_000_000
@@ -26,7 +26,7 @@ BLOCK_NUMBERS: Final = 2_000_000
 _LINKED_NUMBERS: Final = 12_000
 """Linked at once with the default options: searches wait some ten milliseconds."""
 COMPARED: Final = 30
-"""A walk through the graph costs about so many comparisons for each unit of its breadth."""
+"""A walk through the graph costs about this many comparisons for each unit of its breadth."""
 _KINDS: Final = {
     L2: faiss.METRIC_L2,
     INNER_PRODUCT: faiss.METRIC_INNER_PRODUCT,

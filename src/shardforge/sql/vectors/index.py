@@ -52,7 +52,7 @@ GATHER_SECONDS: Final = 0.02
 BACKOFF: Final = Backoff(1.0, 300.0)
 """The first and the longest pause after a failure."""
 DIFFERING_MIN: Final = 1000
-"""So many rows that differ from the index are read by their keys, or a quarter of the table."""
+"""This many rows that differ from the index are read by their keys, or a quarter of the table."""
 
 log = logging.getLogger("shardforge.vectors")
 
@@ -107,7 +107,7 @@ class VectorIndex:
         await cancel_all([self._task])
         await self._free_all()
 
-    async def settled(self) -> None:
+    async def wait_until_current(self) -> None:
         """Return when the task has nothing left to do."""
         self._changes.noted.set()  # a leader may be about to tell of a commit
         while not self._task.done() and (self._changes.noted.is_set() or not self._idle.is_set()):
@@ -122,7 +122,7 @@ class VectorIndex:
     # ---- searching ---------------------------------------------------------------------------------
 
     async def propose(self, transaction: Transaction, around: bytes | str, count: int, breadth: int) -> Proposal | None:
-        """See `VectorSearch.propose`."""
+        """Return the `count` nearest rows, and all that the transaction may see otherwise than the index has them."""
         await self._changes.pull(await transaction.read_timestamp())
         async with self._lock:
             entries = self._entries

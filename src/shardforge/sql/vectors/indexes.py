@@ -77,7 +77,7 @@ class VectorIndexes:
     async def propose(
         self, table: Table, index: Index, transaction: Transaction, around: bytes | str, count: int, breadth: int
     ) -> Proposal | None:
-        """See `VectorSearch.propose`."""
+        """Ask this process's copy of the index for the nearest rows. Return None if there is no copy."""
         kept = self._kept(definition_of(table, index))
         return None if kept is None else await kept.propose(transaction, around, count, breadth)
 
@@ -91,12 +91,12 @@ class VectorIndexes:
         """How far the indexes are that are being built."""
         return [index.progress for index in self._indexes.values() if index.building]
 
-    async def settled(self) -> None:
+    async def wait_until_current(self) -> None:
         """Return when every index has caught up with the catalog and with its table, or has been given up."""
         if self._tidying:
             await asyncio.wait(self._tidying)
         for index in list(self._indexes.values()):
-            await index.settled()
+            await index.wait_until_current()
 
     # ---- following the catalog ---------------------------------------------------------------------
 

@@ -48,7 +48,7 @@ _MODULES = (
 
 
 def virtual_tables() -> VirtualTables:
-    """The catalog tables of every version that a database can tell."""
+    """The catalog tables of every version that a database can report."""
     for module in _MODULES:
         import_module(f"{__name__}.{module}")
     return {version: all_tables(version) for version in VERSIONS}

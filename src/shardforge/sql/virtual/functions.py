@@ -110,7 +110,7 @@ def user_procs(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _is_listed(ctx: VirtualContext, oid: int) -> bool:
-    """Whether the database has the object's extension, or tells a version of PostgreSQL that has the object."""
+    """Whether the database has the object's extension, or reports a version of PostgreSQL that has the object."""
     if pgdata.extension_of(oid):
         return ctx.snapshot.extensions.owner_of(oid) is not None
     return pgdata.exists_in(oid, ctx.snapshot.database.postgresql_version)

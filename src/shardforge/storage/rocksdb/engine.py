@@ -64,7 +64,7 @@ from shardforge.storage.space import file_size, measure
 from shardforge.storage.sst.writer import link_file, link_table
 
 _REMOVED_MAX: Final = 16
-"""A kept iterator walks over so many removed keys: more cost as much as another iterator."""
+"""A kept iterator walks over this many removed keys: more cost as much as another iterator."""
 
 _FLUSH_OVERHEAD: Final = 32 << 10
 """Bytes that a flush writes besides the pairs."""
@@ -270,7 +270,7 @@ class RocksEngine:
             raise self._failure(error, "read data") from error
 
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
-        """See `Engine`."""
+        """Scan a span in which many keys were removed. It yields, so the writes of others may show."""
         scans = SparseScans(self.iterator, self.check)
         return scans.backwards(start, end) if reverse else scans.forwards(start, end)
 
@@ -284,7 +284,7 @@ class RocksEngine:
             raise self._failure(error, "read data") from error
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
-        """The pairs of the span in key order, so many at a time; the state at this call."""
+        """The pairs of the span in key order, `size` at a time; the state at this call."""
         if self._may_have_stubs(start, end):
             return iter(partial(some, self.snapshot(yields=False).scan(start, end), size), [])
         database = self._database
@@ -354,16 +354,16 @@ class RocksEngine:
         self._write(writes)
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
-        """See `Engine`."""
+        """Write a piece of the large value that `key` is about to get. Nobody sees it yet."""
         self._write(self._prepared(self._large.piece_ahead(key, number, data)))
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """See `Engine`."""
+        """Return the stub that stands for the large value of `key` in a batch, or None if pieces are missing."""
         stub = self._large.ahead.get(key)
         return stub.encoded() if stub is not None and stub.pieces == pieces else None
 
     def end_ahead(self, key: bytes | None) -> None:
-        """See `Engine`."""
+        """Remove the pieces that have not become the value of `key`, or of any key if that is None."""
         for ended in [one for one in self._large.ahead if key in (one, None)]:
             writes = self._prepared([(AHEAD + ended, None)])
             unused = self._large.end_ahead(ended)
@@ -412,7 +412,7 @@ class RocksEngine:
         self._cursors = []
 
     def link(self, keys: Sequence[bytes]) -> None:
-        """See `Engine`."""
+        """Ingest the file whose pieces are the values under these keys."""
         try:
             file = self._pieces.whole_file([self._get(key) for key in keys])
             linked = file is not None and not self._retired and link_file(self._database, self.path, file)
@@ -468,7 +468,7 @@ class RocksEngine:
         return RocksSnapshot(self.iterator(), self, self._database, pieces, yields=yields)
 
     def walk(self, end: bytes, *, thorough: bool = False) -> RocksWalk:
-        """See `Engine`."""
+        """Return a walk over the present state, for keys below `end` at least. A `thorough` one never gives up."""
         kept = self._cursors
         if thorough or self._cleared != self._flushed:
             bound = None if self._large else end  # the pieces of large values lie behind every span
@@ -523,15 +523,15 @@ class RocksEngine:
             raise no_space()
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
-        """See `Engine`."""
+        """Return the spans of files in which nothing counts any more. It blocks."""
         return self._sizes().dead_spans()
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
-        """See `Engine`."""
+        """Return a few hundred keys of a span, each with the bytes in files from it to the next. It blocks."""
         return self._sizes().weights(start, end)
 
     def share_before(self, key: bytes) -> float:
-        """See `Engine`."""
+        """Estimate the part of what is stored that has smaller keys, from 0 to 1."""
         return self._sizes().share_before(key)
 
     def _sizes(self) -> FileSizes:
@@ -569,7 +569,7 @@ class RocksEngine:
             self._shared.remove(engine) if engine._get is _closed_get else self._shared.add(engine)
 
     def checks(self) -> Iterator[Check]:
-        """See `Engine`."""
+        """Return checks that together read everything that is in files, past the engine's caches."""
         database = self._database
         return iter(FileChecks(database, self.path, lambda error: self._failure(error, "read data", database)))
 

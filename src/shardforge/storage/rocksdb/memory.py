@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from shardforge.storage.rocksdb.engine import RocksEngine
 
 ROOMY: Final = 16
-"""While the disk has no room for them, memtables may take so many times their memory."""
+"""While the disk has no room for them, memtables may take this many times their memory."""
 
 
 class SharedMemory:

@@ -14,7 +14,7 @@ from shardforge.storage.sst.writer import table_options
 
 _MEGABYTE: Final = 1 << 20
 _NOT_FOR_DATA: Final = 10
-"""RocksDB takes so many off `max_open_files` for its other files."""
+"""RocksDB takes this many off `max_open_files` for its other files."""
 _BACKGROUND_JOBS_MAX: Final = 2
 _INFO_LOGS_KEPT: Final = 2
 _MEMTABLES_MAX: Final = 4
@@ -25,7 +25,7 @@ More take no more memory: that is shared.
 _ARENA_BLOCK_SIZE: Final = 64 << 10
 """A shard of a few rows takes this much of the shared memory, where RocksDB's default is 1 MB."""
 _REMOVED_WINDOW: Final = 50_000
-"""A file with so many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
+"""A file with this many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
 _FIRST_LEVEL_FILES: Final = 4
 _MANIFEST_AHEAD: Final = 256 << 10
 _NEVER: Final = 1 << 20

@@ -40,7 +40,7 @@ def some(pairs: Iterator[Pair], size: int) -> list[Pair]:
 def in_batches(
     engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any, size: int
 ) -> Iterator[list[Any]]:
-    """The pairs or keys that an iterator of rocksdict gives, so many at a time."""
+    """The pairs or keys that an iterator of rocksdict gives, a batch at a time."""
     while batch := list(islice(items, size)):
         yield batch
         start = batch[-1] if isinstance(batch[-1], bytes) else batch[-1][0]

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class RocksWalk:
-    """See `Walk`."""
+    """A `Walk` on an iterator of RocksDB. Its steps are the iterator's own methods, so each costs one call."""
 
     def __init__(self, engine: RocksEngine, cursor: Any, kept: list[Any], bound: bytes | None, brief: bool) -> None:
         """`kept`: the engine's iterators over this state. A `brief` cursor is one of them, and goes back there."""
@@ -27,7 +27,7 @@ class RocksWalk:
         self._brief = brief
 
     def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
-        """See `Walk`."""
+        """Go to the first pair of a span, or in reverse to the last. Later steps must keep that direction."""
         if not reverse:
             self._cursor.seek(start)
             return
@@ -36,7 +36,7 @@ class RocksWalk:
             self.previous()
 
     def gave_up(self) -> bool:
-        """See `Walk`."""
+        """Whether it stands on no pair because it met many removed keys, and not at the end. Raises StorageError."""
         if not self._brief:
             self._engine.check(self._cursor, self._database)
             return False
@@ -47,14 +47,14 @@ class RocksWalk:
         return False
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
-        """See `Walk`."""
+        """Return the large value for a stub. It yields meanwhile, and the walk needs a seek afterwards."""
         return self._engine.whole(self._cursor, [(key, stub)], self._database, self._pieces, yields=True)[0][1]
 
     def is_current(self) -> bool:
-        """See `Walk`."""
+        """Whether nothing has been written since the walk was made."""
         return self._kept is self._engine._cursors
 
     def close(self) -> None:
-        """See `Walk`."""
+        """Give the iterator back for the next walk, if it is one that the engine keeps."""
         if self._brief:
             self._kept.append(self._cursor)

@@ -33,9 +33,9 @@ _NUMPY: Final = {
     "32s": "V32",
 }
 _INLINE: Final = 12
-"""A view of bytes holds so many itself; of longer ones it holds the first four and where all are."""
+"""A view of bytes holds this many itself; of longer ones it holds the first four and where all are."""
 MARGIN: Final = 16
-"""Bytes are read so many at a time."""
+"""Bytes are read this many at a time."""
 _WORDS: Final = np.array([0, 4, 8])
 
 Mask: TypeAlias = npt.NDArray[np.bool_]

@@ -24,7 +24,7 @@ log = logging.getLogger("shardforge.storage")
 
 
 def pairs_between(copy: Copy, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:
-    """The pairs of the span in key order; so many at a time where the engine is asked."""
+    """The pairs of the span in key order; `size` at a time where the engine is asked."""
     at, read = start, _of_files(copy.files, start, end)
     while True:
         try:

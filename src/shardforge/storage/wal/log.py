@@ -499,7 +499,7 @@ class RaftLog:
         return max(0, self._reserved_end - self._segments[self._sequence])
 
     def take_room(self, size: int) -> None:
-        """Allocate so many bytes behind the end, and more if there is any. Blocks. Raises: NoSpaceError."""
+        """Allocate `size` bytes behind the end, and more if there is any. Blocks. Raises: NoSpaceError."""
         offset = self._segments[self._sequence]
         for wanted in (size + _RESERVE_SIZE, size):
             try:

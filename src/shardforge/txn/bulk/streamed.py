@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 WRITES_A_CALL: Final = 1_000
-"""Applying so many takes a few milliseconds."""
+"""Applying this many writes takes a few milliseconds."""
 CALLS_UNDER_WAY: Final = 2
 """More commands of one transaction than that do not stand before others' in a shard's log."""
 UNWRITTEN_MAX: Final = 20_000

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 KEYS_A_STEP: Final = 250
-"""The earlier values of so many keys are in memory at once."""
+"""The earlier values of this many keys are in memory at once."""
 
 
 async def stream(coordinator: Coordinator, transaction: Transaction, *, everything: bool = False) -> None:

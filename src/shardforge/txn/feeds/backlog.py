@@ -23,7 +23,7 @@ from shardforge.txn.feeds import change_watcher
 
 BLOCK_HINTS: Final = 1024
 RUNS_MAX: Final = 16
-"""With so many runs, the smaller half is merged into one. Each has an open file, and two blocks in memory."""
+"""With this many runs, the smaller half is merged into one. Each has an open file, and two blocks in memory."""
 
 FIRST: Final = Timestamp(0), b""
 

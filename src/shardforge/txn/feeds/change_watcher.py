@@ -23,7 +23,7 @@ from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
 HINTS_MAX = 50_000
-"""The watches of a watcher share so many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
+"""The watches of a watcher share this many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
 SPANS_AT_ONCE: Final = 32
 
 

@@ -31,7 +31,7 @@ from shardforge.txn.feeds.change_watcher import ChangeWatcher, Keys
 from shardforge.txn.point_reads import values_at
 
 BATCH = 250
-"""So many keys are read twice between two yields: some milliseconds."""
+"""This many keys are read twice between two yields: some milliseconds."""
 COALESCE_SECONDS = 0.005
 """Commits of so short a time are read together."""
 
@@ -91,7 +91,7 @@ class Feed:
         return None if there is None or here is None else there + here
 
     async def wait(self, seconds: float) -> None:
-        """Return when something was committed, a moment later, or after so many seconds."""
+        """Return when something was committed, a moment later, or after `seconds`."""
         if self._has_news or self._backlog.count != 0 or self._watcher.gap or await self._news.wait(seconds):
             await asyncio.sleep(COALESCE_SECONDS)
         self._has_news = False

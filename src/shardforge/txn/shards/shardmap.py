@@ -42,8 +42,8 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
     """Whether somebody chose where it begins: automatic merges leave it apart from the shard before it."""
 
     @property
-    def settled(self) -> bool:
-        """Whether it says what became of the shard."""
+    def is_decided(self) -> bool:
+        """Whether no split or merge of the shard is waiting for its outcome."""
         return self.parent == NOBODY and not self.merging
 
     @property

@@ -54,7 +54,7 @@ async def define(session: Session, *statements: str) -> None:
     for statement in statements:
         await run(session, statement)
     await until(lambda: not session.instance.store.metrics()["commit_marks"])  # a search reads unresolved rows too
-    await indexes_of(session).settled()
+    await indexes_of(session).wait_until_current()
 
 
 @asynccontextmanager
@@ -249,7 +249,7 @@ async def test_a_transaction_finds_the_rows_of_its_snapshot_and_its_own(options:
         await run(writer, f"delete from t where id = {first[0][0]}")
         await run(writer, f"update t set v = '[9,9,9,9]' where id = {first[1][0]}")
         assert await checked(old, NEAREST) == first
-        await indexes_of(old).settled()
+        await indexes_of(old).wait_until_current()
         assert await checked(old, NEAREST) == first, "the index is newer than the snapshot"
         await run(old, f"insert into t values (-2, 2, {AROUND})")
         await run(old, f"update t set v = null where id = {first[2][0]}")
@@ -285,7 +285,7 @@ async def test_searches_beside_writers_give_the_exact_answers(monkeypatch: pytes
             await run(session, f"delete from t where id = {rng.randrange(ROWS)}")
             await run(session, f"insert into t values ({-turn}, 0, {vector()})")
             if turn % 5 == 4:
-                await indexes_of(session).settled()
+                await indexes_of(session).wait_until_current()
 
     async with filled("create index on t using ivfflat (v) with (lists = 1)", config=FOUR_SHARDS) as (reader, writer):
         writing = asyncio.create_task(write(writer))
@@ -418,7 +418,7 @@ def test_every_node_uses_the_index_also_after_the_controller_is_lost() -> None:
                 while term != term_of_the_table(other):
                     term = term_of_the_table(other)
                     connection.execute("select id from t order by v <-> '[0,0,0,0]' limit 1")  # has the index built
-                    made._do(instance.vectors.settled())
+                    made._do(instance.vectors.wait_until_current())
                     served = searches_by_the_index(connection, next(numbers))
                 assert served == 2
 

@@ -109,7 +109,7 @@ def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
 def _newer_functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
     """The functions of PostgreSQL 16 to 18 that a name may mean, as far as pg_proc lists them.
 
-    A program asks `to_regproc` whether it has to make its own, so the answer follows the version that is told.
+    A program asks `to_regproc` whether it has to make its own, so the answer follows the version that is reported.
     """
     catalog: Any = shared.catalog  # stored text is also read without one
     rows = pgdata.newer_procs_named(parts[-1]) if parts[-2:-1] in ([], ["pg_catalog"]) else ()

@@ -75,7 +75,7 @@ class Positions:
         return self._last.commit
 
     def take(self, commit: Timestamp, size: int) -> int:
-        """The position of a transaction's next message, which has so many bytes."""
+        """The position of a transaction's next message, which has `size` bytes."""
         position = max(self._next, commit - ROOM)
         if position == self._last.commit:  # a consumer that has stopped there looks for that position when it is back
             position += 1

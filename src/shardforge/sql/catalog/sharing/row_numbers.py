@@ -85,7 +85,7 @@ class RowNumbers:
         self.blocks.pop(storage_id, None)
 
     async def rowid_block(self, storage_id: int, wanted: int) -> int:
-        """So many row numbers that nobody else has, one after the other: the first."""
+        """`wanted` row numbers that nobody else has, one after the other: the first."""
 
         def advance(position: codec.Position | None) -> codec.Position:
             return codec.Position((0 if position is None else position.last) + wanted, called=True)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 _ONE_BY_ONE: Final = 4
-"""A statement that does not know its rows allocates so many values singly, and then as many as it has used."""
+"""A statement that does not know its rows allocates this many values singly, and then as many as it has used."""
 _SPARE_NS: Final = 200_000_000
 """Older spares are not used, so the values of a long statement stay near those of others."""
 
@@ -209,7 +209,7 @@ class SequenceStore:
         await self._ask(sequence, _Action.SET, value, int(called))
 
     async def position(self, sequence: Sequence) -> codec.Position:
-        """See `Reserve.position`."""
+        """Return what `SELECT last_value, is_called` shows. Values that are only reserved count as not yet given."""
         self._recall(sequence)
         last, called = await self._ask(sequence, _Action.POSITION, 0, 0)
         return codec.Position(last, bool(called))
@@ -283,7 +283,7 @@ class SequenceStore:
         return found
 
     def _next_key(self, serial: bytes) -> tuple[int, bytes] | None:
-        """See `NextKey`."""
+        """Allocate a value of a serial primary key without waiting, and return it with its row's key, or None."""
         sequence, key = unpack(serial, tuple[Sequence, SerialKey])
         value = self.take(sequence) if self._coordinator.holds_lease() else None
         return None if value is None else (value, key_encoder([key.column], key.prefix)((value,)))

@@ -49,7 +49,7 @@ class _Holding:
 
 
 class StrongLocks:
-    """See `tablelocks.Everywhere`."""
+    """Takes the table locks that all processes have to know of."""
 
     def __init__(self, catalog: CatalogStore, peers: PeerGroup) -> None:
         self._catalog = catalog
@@ -63,7 +63,7 @@ class StrongLocks:
     async def acquire(
         self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, refusal: Exception | None
     ) -> None:
-        """See `tablelocks.Everywhere`."""
+        """Lock a table in all processes. The catalog then has all that earlier holders have committed."""
         if not self._peers.others:
             before = owner.held.get(table, 0)
             granted = False
@@ -83,7 +83,7 @@ class StrongLocks:
         await self._wait(Waiter(owner, table, mode, ticket), timeout_ms, refusal)
 
     async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
-        """See `tablelocks.Everywhere`."""
+        """Return when the present holders in all processes that conflict with `mode` have given the table up."""
         ticket = 0, await self._catalog.coordinator.oracle.next()
         await self._wait(Waiter(owner, table, mode, ticket, outlasts=True), timeout_ms, None)
         self.released(owner)
@@ -157,7 +157,7 @@ class StrongLocks:
         return await self._peers.ask(REQUEST, request)
 
     def released(self, owner: LockOwner) -> None:
-        """See `tablelocks.Everywhere`."""
+        """Tell the other processes what a `shared` owner still holds."""
         holding = self._holdings[owner]
         if not holding.held():
             del self._holdings[owner]

@@ -109,7 +109,7 @@ async def scan_rows(
 
 
 async def has_rows(ddl: Ddl, table: Table, *, more_than: int = 0) -> bool:
-    """Whether the table has a row, or more than so many."""
+    """Whether the table has a row, or more than `more_than`."""
     found = 0
     async with aclosing(_scan(ddl, table)) as chunks:
         async for chunk in chunks:

@@ -34,7 +34,7 @@ INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until i
 ROWS_MIN: Final = 20_000
 """Fewer are written one by one sooner than a worker has begun."""
 ROWS_A_WORKER: Final = 200_000
-"""With so many more another worker begins, if there is one."""
+"""With this many more another worker begins, if there is one."""
 FETCH_BYTES: Final = 32 << 20
 """A run of a concurrent build fetches so much from other nodes. The next run reads at a later timestamp."""
 

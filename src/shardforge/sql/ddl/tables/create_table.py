@@ -31,7 +31,7 @@ from shardforge.sql.ddl.tables.definition import (
     read_constraint,
 )
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.ddl.tables.inheritance import merge, read_parents, settled, tell_parents
+from shardforge.sql.ddl.tables.inheritance import merge, read_parents, tell_parents, with_heritage
 from shardforge.sql.ddl.tables.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
@@ -82,7 +82,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
     table, extras = await _build(ddl, schema, relation, definition, options, node.get("partspec"))
     table = with_not_nulls(ddl, table, definition.not_nulls, parents if parent is None else [parent])
     if heritage is not None:
-        table = await settled(ddl, table, heritage)
+        table = await with_heritage(ddl, table, heritage)
     table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), of_type=of_type.id if of_type else 0)
     for source, wanted in likes:
         table = await finish_like(ddl, table, source, wanted)

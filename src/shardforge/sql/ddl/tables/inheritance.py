@@ -198,7 +198,7 @@ def _merge_checks(parents: list[Table], into: Definition, found: Heritage) -> No
     into.checks[:] = [*inherited, *own]
 
 
-async def settled(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
+async def with_heritage(ddl: Ddl, table: Table, heritage: Heritage) -> Table:
     """The new table, with its place in the family. Raises: 42710 where CHECKs of one name differ."""
     for again in heritage.again:
         assert again.name is not None, "it is a parent's name"

@@ -40,7 +40,7 @@ class _Begun(Cursor):
 
 
 class Branch(Prelude):
-    """See `nodes.Branch`."""
+    """Runs one of two plans for the same rows, chosen by a condition that no row decides."""
 
     def __init__(self, guard: Expression, then: Operator, otherwise: Operator) -> None:
         super().__init__(then.columns)
@@ -53,7 +53,7 @@ class Branch(Prelude):
 
 
 class Parameter(Prelude):
-    """See `nodes.Parameter`."""
+    """Gives its input's rows, for all of which a subquery's value is an outer column."""
 
     def __init__(self, source: Operator, value: Operator) -> None:
         super().__init__(source.columns)

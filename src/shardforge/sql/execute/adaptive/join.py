@@ -14,14 +14,14 @@ from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan.nodes import Hashed
 
 FIRST_ENTRIES: Final = 100
-"""The right side is not counted before so many of its entries would make hashing the cheaper way."""
+"""The right side is not counted before this many of its entries would make hashing the cheaper way."""
 GROWTH: Final = 4
 HASHED_FOR_A_LOOK_UP: Final = 8
-"""A table of unknown size is hashed once it has at most so many rows for each that was looked up."""
+"""A table of unknown size is hashed once it has at most this many rows for each that was looked up."""
 
 
 class AdaptiveJoin(Operator):
-    """See `nodes.Hashed`."""
+    """Looks left rows up in an index, and hands the rest to a hash join once they turn out to be many."""
 
     def __init__(self, look_ups: IndexJoin, hashing: HashJoin, plan: Hashed) -> None:
         super().__init__(look_ups.columns)

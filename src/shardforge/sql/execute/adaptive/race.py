@@ -14,12 +14,12 @@ from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.pairs import entries_up_to
 
 FIRST_ROWS: Final = 32
-"""The scan reads at least so many rows, and as many as are wanted, before the first count."""
+"""The scan reads at least this many rows, and as many as are wanted, before the first count."""
 FIRST_ENTRIES: Final = 400
-"""So many entries are counted where the count comes first."""
+"""This many entries are counted where the count comes first."""
 GROWTH: Final = 4
 ROWS_MAX: Final = 100_000
-"""A scan that has given so many rows goes on alone, so that their keys need not be kept."""
+"""A scan that has given this many rows goes on alone, so that their keys need not be kept."""
 
 
 class Rival:
@@ -32,7 +32,7 @@ class Rival:
 
 
 class Race(Operator):
-    """See `nodes.Race`."""
+    """Gives the rows of a scan, and changes to a rival scan if that turns out to have few entries."""
 
     def __init__(self, scan: TableScanOperator, rivals: list[Rival], key: ColumnId, counts_first: bool) -> None:
         super().__init__(scan.columns)
@@ -54,7 +54,7 @@ class _Racing(Cursor):
         self._winner: Cursor | None = None
         self._read = 0
         self._due = 0
-        """The rivals are counted again when the scan has read so many rows; -1: never."""
+        """The rivals are counted again when the scan has read this many rows; -1: never."""
         self._counted = 0
         """No rival has so few entries."""
         self._given: set[bytes] = set()

@@ -203,18 +203,18 @@ class PartitionRules(RowRules):
         self._route = route
 
     def completed(self, row: Row, ctx: Any) -> Row:
-        """See `RowRules`."""
+        """Compute the row's generated columns and check it, by the rules of its partition."""
         partition = self._route(row, ctx)
         made: Row = partition.up(partition.target.rules.completed(partition.down(row), ctx))
         return made
 
     def computed(self, row: Row, ctx: Any) -> Row:
-        """See `RowRules`."""
+        """Return the row with the generated columns of its partition. Raises 23502 and 23514 for a domain."""
         partition = self._route(row, ctx)
         made: Row = partition.up(partition.target.rules.computed(partition.down(row), ctx))
         return made
 
     def check(self, row: Row, ctx: Any) -> None:
-        """See `RowRules`."""
+        """Raise 23502 or 23514 if the row breaks a constraint of its partition."""
         partition = self._route(row, ctx)
         partition.target.rules.check(partition.down(row), ctx)

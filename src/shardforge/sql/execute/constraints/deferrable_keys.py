@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
 
 CHECKED_MAX: Final = 16_000
-"""So many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
+"""This many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
 
 
 class Timing(NamedTuple):

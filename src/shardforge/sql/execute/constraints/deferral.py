@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 TASK_BYTES: Final = 4096
 """About what a task keeps of its plan."""
 FEW_TASKS: Final = 1024
-"""So many tasks are not counted, because their plans are probably cached anyway."""
+"""This many tasks are not counted, because their plans are probably cached anyway."""
 
 
 class DeferralMark(NamedTuple):

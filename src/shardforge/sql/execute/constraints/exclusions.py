@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 Values = Sequence[Any]
 READ_AT_ONCE: Final = 256
 MANY: Final = 32
-"""So many new rows of a group are compared in one scan."""
+"""This many new rows of a group are compared in one scan."""
 OTHERS_EACH: Final = 100
 """While there are no more entries than this for each of them."""
 
@@ -69,7 +69,7 @@ class Comparison:
         self._tests = [comparer_of(row.oprcode, oid, oid) for row, oid in zip(operators, types, strict=True)]
         places = equal_places(index)
         self.leading = next((n for n in range(len(places)) if places[n] != n), len(places))
-        """So many first columns are compared by `=`."""
+        """The number of first columns that are compared by `=`."""
         self.in_order = (
             self.leading == len(types) - 1
             and bool(subtype_of(types[-1]))

@@ -35,7 +35,7 @@ Referring = tuple[Any, ...]
 Wanted = Mapping[Values, list[bytes]]
 """The keys of the rows that refer to some values."""
 PRESENT_MAX: Final = 50_000
-"""A check remembers so many values that it has found, since many rows refer to the same."""
+"""A check remembers this many values that it has found, since many rows refer to the same."""
 
 
 def redefined(change: TableChange, run: Run) -> TableChange | None:

@@ -35,7 +35,7 @@ from shardforge.sql.plan.table_changes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 SCANS_MAX: Final = 32
-"""A referring table without an index is read for each of so many keys. More keys are looked for in one pass."""
+"""A referring table without an index is read for each of this many keys. More keys are looked for in one pass."""
 
 
 class Lost(NamedTuple):

@@ -103,7 +103,7 @@ class ReferringRows:
         return found
 
     def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Bounds]]:
-        """The spans of the index that have the entries for the keys, so many at a time as one scan takes."""
+        """The spans of the index that have the entries for the keys, as many at a time as one scan takes."""
         space = IndexSpace(self._writer.table, index)
         order = {attnum: place for place, attnum in enumerate(self._key.columns)}
         columns = index.columns[: len(self._key.columns)]

@@ -22,7 +22,7 @@ from shardforge.sql.execute.rows import row_function
 from shardforge.sql.types.registry import coercion
 
 PARTS_MAX: Final = 100
-"""So many parts of expressions are written out, and a row has no more values."""
+"""This many parts of expressions are written out, and a row has no more values."""
 DEPTH_MAX: Final = 10
 """Python's parser refuses deep parentheses."""
 OPERANDS_MAX: Final = 6

@@ -31,7 +31,7 @@ STATE_BYTES: Final = 200
 WRAPPING_BYTES: Final = 200
 """About the memory of the lists and tuples around the keys and values of a collected row."""
 GROUPS_SORTED_MAX: Final = 64
-"""So many groups write what they have collected as sorted runs. The runs of more would be too short."""
+"""This many groups write what they have collected as sorted runs. The runs of more would be too short."""
 
 
 class Aggregate(Operator):

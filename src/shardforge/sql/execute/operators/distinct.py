@@ -24,7 +24,7 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 
 _NUMBER = itemgetter(0)
 LEVELS_MAX: Final = 8
-"""Keys that are still together after so many divisions have equal hashes."""
+"""Keys that are still together after this many divisions have equal hashes."""
 
 
 Keys = Callable[[list[Row]], Sequence[Any]]

@@ -122,7 +122,7 @@ class _LookUps(Cursor):
         self._lefts: list[Row] = []
         """The batch whose partners are being read, by `_scan` or by `_partners`."""
         self._done = 0
-        """So many of `_lefts` have met a partner or are known to have none."""
+        """The number of `_lefts` that have met a partner or are known to have none."""
         self._scan: Scan | None = None
         self._owners: list[int] = []
         """For each span of the scan, the place of its left row."""

@@ -71,7 +71,7 @@ class NearestRows(Operator):
         return None if math.isinf(farthest) else (least(left - farthest), greatest(right + farthest))
 
     async def _some_distances(self, edge: float, wanted: int, run: Run) -> list[float]:
-        """The distances of rows whose points are next to an edge. So many of them make both steps about as long."""
+        """The distances of rows whose points are next to an edge. Their number makes both steps about as long."""
         rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
         count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
         spans = [

@@ -28,10 +28,10 @@ from shardforge.sql.types.contrib.vector_metrics import METRICS, NearestSoFar
 SPARE_ROWS: Final = 4
 """Proposed beyond those that are wanted: the last one only tells how far the search has come."""
 BREADTH_FACTOR: Final = 4
-"""A search keeps so many times `hnsw.ef_search` candidates. They cost little beside the rest of a statement."""
+"""A search keeps this many times `hnsw.ef_search` candidates. They cost little beside the rest of a statement."""
 DEFAULT_BREADTH: Final = 40 * BREADTH_FACTOR
 FETCH_COST: Final = 3
-"""A row that is read by its key costs as much as so many of a scan."""
+"""A row that is read by its key costs as much as this many of a scan."""
 _BATCH_BYTES: Final = 4 << 20
 """Of vectors whose distances are computed at once."""
 

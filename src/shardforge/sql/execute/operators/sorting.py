@@ -29,7 +29,7 @@ Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = 10_000
 """A LIMIT up to this keeps only the best rows so far; beyond it everything is sorted."""
 ROWS_OF_A_SAMPLE: Final = 64
-"""The key of one among so many rows is made only to be measured."""
+"""The key of one among this many rows is made only to be measured."""
 
 
 class Descending:
@@ -117,7 +117,7 @@ class _SortKey:
         self._nulls_first = key.nulls_first
 
     def place(self, row: Any, ctx: Any) -> Any:
-        """See `order_key`."""
+        """Return what to sort the row by: it ascends whatever the key's direction is, with NULLs in their place."""
         value = self._value(row, ctx)
         if value is None:
             return (0,) if self._nulls_first else (2,)
@@ -192,7 +192,7 @@ class _FirstRows:
         self._order = Order(keys, layout)
 
     async def of(self, source: Cursor, wanted: int, run: Run, account: Account) -> Iterator[list[Row]]:
-        """So many first rows of a cursor, equal ones as they came. It closes the cursor."""
+        """The first `wanted` rows of a cursor, equal ones as they came. It closes the cursor."""
         order = self._order
         best: list[Row] = []
         uncounted: list[Row] = []  # until more rows come, so that a small query counts nothing

@@ -36,12 +36,12 @@ class Allowance:
             self._drawn = 0  # a spool's finalizer may come after this one
 
     def add(self, size: int) -> None:
-        """Count so many bytes more, or less."""
+        """Count `size` bytes more, or less."""
         self.used += size
         self._draw(self.used - self.used % STEP_BYTES)
 
     def abandon(self, size: int) -> None:
-        """Count so many bytes less, for a finalizer: nobody is woken."""
+        """Count `size` bytes less, for a finalizer: nobody is woken."""
         self.used -= size
         drawn = self.used - self.used % STEP_BYTES
         if drawn < self._drawn:

@@ -18,7 +18,7 @@ RUNS_MAX: Final = 64
 MERGE_BYTES_MIN: Final = 1024 * 1024
 """A merge takes as much memory as the largest run has taken, or else so much."""
 SAMPLE_ROWS: Final = 256
-"""About so many rows of a run tell its size."""
+"""About this many rows of a run tell its size."""
 
 
 class MergeSort:

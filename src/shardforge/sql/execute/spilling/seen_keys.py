@@ -27,9 +27,9 @@ Key: TypeAlias = Any
 BLOCK_BYTES: Final = 16 * 1024
 """The keys of a block take about so much memory. It is little, because a block is read for a single key."""
 BLOCKS_READ: Final = 16
-"""So many blocks are read at once."""
+"""This many blocks are read at once."""
 KEYS_COUNTED: Final = 16
-"""So many new keys are counted together, because each step of a recursion may bring only one."""
+"""This many new keys are counted together, because each step of a recursion may bring only one."""
 FILTER_BYTES_MAX: Final = 8 * 1024 * 1024
 
 

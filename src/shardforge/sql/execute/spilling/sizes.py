@@ -22,7 +22,7 @@ MEMBER_BYTES: Final = 40
 SHORT: Final = 64
 """A text up to this length counts as if it were ASCII, which spares it a call."""
 SAMPLE: Final = 256
-"""Of a longer array or object, about so many items are looked at."""
+"""Of a longer array or object, about this many items are looked at."""
 VALUES_A_TURN: Final = 4096
 
 

@@ -222,7 +222,7 @@ def _planner_off(value: str) -> str:
 
 
 def told_as(version: int) -> dict[str, str]:
-    """The parameters by which a database tells a major version of PostgreSQL."""
+    """The parameters by which a database reports a major version of PostgreSQL."""
     return {
         VERSION_SETTING: str(version),
         "server_version": f"{version}.0 (ShardForge)",

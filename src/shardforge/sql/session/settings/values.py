@@ -289,8 +289,8 @@ class Settings:
         self.changed.add(name)
         self._refresh()
 
-    def tell_version(self, version: int) -> None:
-        """Tell the version of PostgreSQL whose catalog tables the session's database has now."""
+    def report_version(self, version: int) -> None:
+        """Report the version of PostgreSQL whose catalog tables the session's database has now."""
         if version != self._postgresql_version:
             self._postgresql_version = version
             for name, value in told_as(version).items():

@@ -31,7 +31,7 @@ _SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range
 _ROOM_PER_UNIT: Final = 4
 """Bytes of a key for each unit of UTF-16, which suffices for most texts."""
 _GROWTH_MAX: Final = 3
-"""Another case has at most so many times the units."""
+"""Another case has at most this many times the units."""
 
 
 class Library(NamedTuple):

@@ -41,7 +41,7 @@ def cube_of(one: Corner, other: Corner) -> Cube:
 
 
 def ranges(cube: Cube, dimensions: int = 0) -> list[tuple[float, float]]:
-    """(least, greatest) coordinate of each dimension; at least so many, of which the cube has 0 in those it lacks."""
+    """The least and greatest coordinate of each dimension, filled up with zeros to at least `dimensions`."""
     found = [(a, b) if a < b else (b, a) for a, b in zip(cube[0], cube[-1], strict=True)]
     return found + [(0.0, 0.0)] * (dimensions - len(found))
 

@@ -39,7 +39,7 @@ class VectorType:
         return np.frombuffer(value, self.form).astype(_SINGLE, copy=False)
 
     def matrix_of(self, values: Sequence[bytes], dimensions: int) -> Any:
-        """Vectors of so many dimensions as the rows of an array."""
+        """Vectors with the given `dimensions` as the rows of an array."""
         return self.numbers_of(b"".join(values)).reshape(-1, dimensions)
 
     def different_dimensions(self, left: bytes, right: bytes) -> QueryError:
@@ -143,7 +143,7 @@ class BitVectors:
     width = 1
 
     def matrix_of(self, values: Sequence[str], dimensions: int) -> Any:
-        """Strings of so many bits as the rows of an array."""
+        """Bit strings of the length `dimensions` as the rows of an array."""
         bits = np.frombuffer("".join(values).encode(), np.uint8) & 1
         return bits.astype(_SINGLE).reshape(len(values), dimensions)
 

@@ -46,7 +46,7 @@ Clock = Callable[[], int]
 
 
 def leading_integer(text: str, overflow: Problem = Problem.FIELD_OVERFLOW, bits: int = 32) -> tuple[int, str]:
-    """The integer of so many bits that `text` begins with (0 for none), and the rest."""
+    """The integer of the width `bits` that `text` begins with (0 for none), and the rest."""
     match = _LEADING_INT.match(text)
     if match is None:
         return 0, text

@@ -64,7 +64,7 @@ class _Windows:
         self._untried = range(0)
 
     def value(self, at: int) -> tuple[Any, int]:
-        """See `Reader`."""
+        """Read the value that begins at `at`, and return it with the position behind it."""
         text = self._text
         first = text[at : at + 1]
         last = {"[": "]", "{": "}"}.get(first)
