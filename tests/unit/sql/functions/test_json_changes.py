@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates.plain import aggregate
-from shardforge.sql.functions.json import binary_change
+from shardforge.sql.functions.json import binary, binary_change
 from shardforge.sql.functions.json import build as json_build
 from shardforge.sql.functions.json.record import Column, record_reader
 from shardforge.sql.types import oids
