@@ -21,7 +21,7 @@ from shardforge.errors import QueryError, StorageError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.rpc.peers import PeerGroup
 from shardforge.scheduler.cleanup import undone_by
-from shardforge.scheduler.yielding import each, run_preemptible
+from shardforge.scheduler.yielding import each, run_preemptible, unbroken
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
@@ -166,12 +166,16 @@ class CatalogStore:
         counter, statistics, rows = await stored_rows(self.coordinator, *prefixes)
         descriptors = await run_preemptible(_described, rows)
         times = await self._definition_times(descriptors)
+        decoded = decode_statistics(row for _, row in statistics)
         position = journal.position_in(counter[0][1] if counter else None)
-        if position < self.position:
-            return
+        if position >= self.position:
+            self.statistics = decoded
+            unbroken(self._install_whole, position, descriptors, times)
+
+    def _install_whole(self, position: int, descriptors: list[Described], times: dict[int, int]) -> None:
+        """Replace all definitions with those at a position of the log. As in `install`, nobody may run meanwhile."""
         before, self.position, self.defined = self._current, position, position
         self.changed = Timestamp(max([self.changed, *times.values()]))
-        self.statistics = decode_statistics(row for _, row in statistics)
         self.adopt(
             [
                 (kind, database, readability.loaded(found, times[found.id]) if isinstance(found, Table) else found)
@@ -326,9 +330,14 @@ class CatalogStore:
             self.install(found[0], found[1])
 
     def install(self, revision: Revision, timestamp: Timestamp, overlay: CatalogSnapshot | None = None) -> None:
-        """Make the log's next entry everybody's in this process. `overlay` has its changes applied already."""
-        if revision.position <= self.position:
-            return
+        """Make the log's next entry everybody's in this process. `overlay` has its changes applied already.
+
+        Nobody else runs meanwhile, not even by the alarm: whoever sees the new position relies on its definitions.
+        """
+        if revision.position > self.position:
+            unbroken(self._install, revision, timestamp, overlay)
+
+    def _install(self, revision: Revision, timestamp: Timestamp, overlay: CatalogSnapshot | None) -> None:
         self.position = revision.position
         if revision.changes:
             self.changed, self.defined = max(self.changed, timestamp), revision.position
