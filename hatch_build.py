@@ -150,6 +150,10 @@ LATE_REUSE: Final = (
 )
 """See `_with_safe_reuse`. While one object is being cleared, others of its class are freed in the ordinary way."""
 
+OLD_THROW: Final = "(_m, type, value, traceback, NULL)"
+MODERN_THROW: Final = "(_m, value, NULL)"
+"""The arguments of a coroutine's `throw` in mypyc's runtime, before and after `_with_modern_throw`."""
+
 CHUNK_BYTES_MAX: Final = 1_500_000
 """Of C that the compiler takes at once. An edit repeats a whole chunk."""
 
@@ -300,8 +304,8 @@ def _make_library(folder: Path, library: Path) -> None:
     objects = Objects(folder / "objects", [*FLAGS, *(f"-I{path}" for path in main.include_dirs), *_python_headers()])
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))
     written = [source for source in main.sources if Path(source).name.startswith("__native")]
-    generated = [_with_safe_reuse(source, folder) for source in written]
-    runtime = [_with_modern_throw(source, folder) for source in main.sources if source not in written]
+    generated = _with_safe_reuse(written, folder)
+    runtime = _with_modern_throw([source for source in main.sources if source not in written], folder)
     loops = [source for source in generated if Path(source).stem.replace("___", ".").endswith(BYTE_LOOPS)]
     others = [source for source in generated if source not in loops]
     passes = _fewer_passes()
@@ -320,33 +324,42 @@ def _make_library(folder: Path, library: Path) -> None:
     objects.forget_others()
 
 
-def _with_modern_throw(source: str, folder: Path) -> str:
-    """A file of mypyc's runtime, or a copy of it that throws an exception into a coroutine as one argument.
+def _with_modern_throw(sources: list[str], folder: Path) -> list[str]:
+    """The files of mypyc's runtime, changed so that an exception is thrown into a coroutine as one argument.
 
     From Python 3.12 on three arguments cause a warning. Where warnings are errors, it would replace each cancellation.
     """
-    old, text = "(_m, type, value, traceback, NULL)", Path(source).read_text(encoding="utf-8")
-    if old not in text:
-        return source
-    copy = folder / Path(source).name
-    copy.write_text(text.replace(old, "(_m, value, NULL)"), encoding="utf-8")
-    return str(copy)
+    texts = {source: Path(source).read_text(encoding="utf-8") for source in sources}
+    mended = {source: text.replace(OLD_THROW, MODERN_THROW) for source, text in texts.items() if OLD_THROW in text}
+    if not mended:
+        raise RuntimeError("mypyc's runtime throws into coroutines in a way that this build does not know")
+    return [_mended_copy(source, mended[source], folder) if source in mended else source for source in sources]
 
 
-def _with_safe_reuse(source: str, folder: Path) -> str:
-    """A copy of a generated file in which a freed object is offered for reuse only after its fields are cleared.
+def _with_safe_reuse(sources: list[str], folder: Path) -> list[str]:
+    """Copies of the generated files, in which a freed object is offered for reuse only after its fields are cleared.
 
     mypyc keeps one freed object of each coroutine and closure, and offers it first. Clearing a field may run a
     finalizer, or let another thread run. If that code takes the object, it loses its new fields, and the process may
     crash.
     """
-    text = Path(source).read_text(encoding="utf-8")
-    mended, count = EARLY_REUSE.subn(LATE_REUSE, text)
-    if count != text.count("_free_instance = self;"):
-        raise RuntimeError(f"{source} reuses freed objects in a way that this build does not know")
+    copies, places = [], 0
+    for source in sources:
+        text = Path(source).read_text(encoding="utf-8")
+        mended, count = EARLY_REUSE.subn(LATE_REUSE, text)
+        if count != text.count("_free_instance = self;"):
+            raise RuntimeError(f"{source} reuses freed objects in a way that this build does not know")
+        copies.append(_mended_copy(source, mended, folder))
+        places += count
+    if not places:
+        raise RuntimeError("mypyc's C does not reuse freed objects in the way that this build mends")
+    return copies
+
+
+def _mended_copy(source: str, text: str, folder: Path) -> str:
     copy = folder / "mended" / Path(source).name
     copy.parent.mkdir(exist_ok=True)
-    copy.write_text(mended, encoding="utf-8")
+    copy.write_text(text, encoding="utf-8")
     return str(copy)
 
 

@@ -233,6 +233,22 @@ def test_a_coroutine_that_is_made_while_another_is_freed_keeps_its_arguments() -
         made.pop().send(None)
 
 
+def test_the_patch_of_throw_fits_the_runtime_of_this_mypyc(tmp_path: Path) -> None:
+    runtime = Path(importlib.util.find_spec("mypyc").origin).with_name("lib-rt")
+    sources = hook()._with_modern_throw([str(file) for file in runtime.glob("*.c")], tmp_path)
+    text = "".join(Path(source).read_text(encoding="utf-8") for source in sources)
+    assert hook().MODERN_THROW in text
+    assert hook().OLD_THROW not in text
+
+
+@pytest.mark.parametrize("patch", ["_with_modern_throw", "_with_safe_reuse"])
+def test_a_patch_of_mypyc_that_finds_nothing_to_mend_fails_the_build(patch: str, tmp_path: Path) -> None:
+    source = tmp_path / "other.c"
+    source.write_text("int other(void) { return 0; }\n", encoding="ascii")
+    with pytest.raises(RuntimeError, match="mypyc"):
+        getattr(hook(), patch)([str(source)], tmp_path)
+
+
 def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
     """From Python 3.12 on, three arguments cause a warning."""
     thrown = []
