@@ -36,15 +36,20 @@ def trigger_function(name: str, source: str = "") -> Routine | None:
     return Routine(oid, name, _PG_CATALOG, "plpgsql", source, result_type=_TRIGGER, settings=settings)
 
 
-def function_for(trigger: Trigger) -> Routine | None:
-    """The function of a trigger, with the trigger's arguments in its text; None when it is not one of these."""
-    name = next((name for name, oid in _FUNCTIONS.items() if oid == trigger.routine), None)
+def function_name(trigger: Trigger) -> str | None:
+    """The name of a trigger's function, if that is built in."""
+    return next((name for name, oid in _FUNCTIONS.items() if oid == trigger.routine), None)
+
+
+def function_for(trigger: Trigger, table: str) -> Routine | None:
+    """The function of a trigger on `table`, with the trigger's arguments in its text; None if it is not built in."""
+    name = function_name(trigger)
     if name is None:
         return None
     if trigger.routine == _SUPPRESSING:
         return trigger_function(name, _suppressing(trigger, name))
     if trigger.routine == _MODIFIED:
-        return trigger_function(name, _modified(trigger, name))
+        return trigger_function(name, _modified(trigger, name, table))
     if len(trigger.arguments) < 3:
         raise QueryError(f"{name}: arguments must be tsvector_field, ts_config, text_field1, ...", "22023")
     vector, config, *texts = trigger.arguments
@@ -54,10 +59,10 @@ def function_for(trigger: Trigger) -> Routine | None:
     return trigger_function(name, f"begin {body} end")
 
 
-def _modified(trigger: Trigger, name: str) -> str:
+def _modified(trigger: Trigger, name: str, table: str) -> str:
     """The body that notes in a column when a row was changed."""
     if len(trigger.arguments) != 1:
-        raise QueryError(f"{name} (%s): A single argument was expected", "39P01")
+        raise QueryError(f"{name} ({table}): A single argument was expected", "39P01")
     return f"begin new.{quote_identifier(trigger.arguments[0])} := now(); return new; end"
 
 

@@ -292,7 +292,7 @@ class Routines:
             view.leave()
 
     def _trigger_frame(self, trigger: Trigger, event: Event) -> Frame:
-        own, table = function_for(trigger), event.table
+        own, table = function_for(trigger, event.table.name), event.table
         routine = own or self._routine(trigger.routine)
         names = (trigger.condition, trigger.old_table, trigger.new_table, own and own.source)
         use = (routine.id, table.id, table.type_oid, names)

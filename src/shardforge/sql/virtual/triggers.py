@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from shardforge.sql.catalog.descriptors import Trigger
 from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.trigger_functions import function_for
+from shardforge.sql.catalog.trigger_functions import function_name
 from shardforge.sql.catalog.typenames import extension_name, routine_name
 from shardforge.sql.stored.triggers import type_bits
 from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of
@@ -84,5 +84,4 @@ def _function(ctx: VirtualContext, trigger: Trigger) -> str:
     known = ctx.snapshot.routines.get(trigger.routine)
     if known is not None:
         return routine_name(known.routine, ctx.snapshot, ctx.search_path)
-    built_in = function_for(trigger)
-    return extension_name(trigger.routine, ctx.snapshot, ctx.search_path) or ("" if built_in is None else built_in.name)
+    return extension_name(trigger.routine, ctx.snapshot, ctx.search_path) or function_name(trigger) or ""

@@ -38,6 +38,22 @@ async def copied(session: Session, text: str) -> str:
 
 
 @given_by(on_node)
+async def test_moddatetime_without_its_argument_names_the_table(node: Node) -> None:
+    session = session_of(node)
+    await prepare(
+        session,
+        "create extension moddatetime",
+        "create table note (id int primary key)",
+        "insert into note values (1)",
+        "create trigger m before update on note for each row execute function moddatetime()",
+    )
+    error = await failure(session, "update note set id = 2")
+    assert error.message == "moddatetime (note): A single argument was expected"
+    [(definition,)] = await run(session, "select pg_get_triggerdef(oid) from pg_trigger where tgname = 'm'")
+    assert definition.endswith("EXECUTE FUNCTION moddatetime()")
+
+
+@given_by(on_node)
 async def test_triggers_fire_for_rows_of_copy_and_once_for_its_statement(node: Node) -> None:
     session = session_of(node)
     await prepare(
