@@ -106,7 +106,7 @@ class Holder:
         self.refusal: DatabaseError | None = None
         """The answer to its COMMIT, and so to every copy of that call."""
         self.ticks = 0
-        """Its age, in looks for lost processes."""
+        """For how many ticks of `Orphans` the holder has existed."""
 
 
 class Leader(Tenure):
@@ -123,18 +123,16 @@ class Leader(Tenure):
         self.sql = leaders.sql
         self.counters = leaders.counters
         self.now = leaders.client.now
-        self.renew = partial(leaders.renew, self)
-        """Ends this tenure because its memory may be wrong. The next one begins if the replica still leads."""
         self._client = leaders.client
         self._handlers = leaders.handlers
         self._call_tasks = leaders.call_tasks
         self.term = replica.led_term
         self.tenure = Timestamp(0)
-        """The timestamp that it allocated at its beginning. Nobody knows of it before."""
+        """The timestamp that the tenure has allocated at its beginning. It is 0 until then, and nobody calls it yet."""
         self.lock_epoch = Timestamp(0)
         """The timestamp of the last reclaim that counted."""
         self.open = False
-        """Whether it deals with locks and commits: from the end of its first reclaim to its own end (rule R6)."""
+        """Whether the leader takes locks and commits. It does from the end of its first reclaim on (rule R6)."""
         self.over = False
         self.lease = Lease(leaders.host, replica, leaders.clock)
         self.locks = LockTable()
@@ -147,6 +145,8 @@ class Leader(Tenure):
         self.ended: set[TxnId] = set()
         """The transactions that are over here, and whose late calls are refused (rule R5)."""
         self.lone = LoneChanges(self, leaders.host.turns)
+        self.renew = partial(leaders.renew, self)
+        """Ends this tenure because its memory may be wrong. The next one begins if the replica still leads."""
         self.receipts = Receipts()
         self.contended = False
         """Whether somebody has met a lock since the last tick."""
@@ -160,7 +160,7 @@ class Leader(Tenure):
         """Commits up to this timestamp have left garbage that is not in the queue, so a sweep has to find it."""
         self.tasks = Tasks()
         self.changed = Signal()
-        """Sent when it opens or ends, when its files are repaired, and when a holder's command or commit has ended."""
+        """This is sent when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
         self._leased = 0
         """The lease was held at some moment after this timestamp was allocated."""
         self._keys_asked = 0
@@ -168,11 +168,11 @@ class Leader(Tenure):
 
     @property
     def location(self) -> Location:
-        """What other processes know of it."""
+        """What other processes need in order to call this tenure."""
         return Location(self.descriptor, self.host.node, self.tenure)
 
     def check(self) -> None:
-        """Raise MovedError if the tenure is over. Whoever has waited asks this."""
+        """Raise MovedError if the tenure is over. Every step calls this after it has waited."""
         if self.over:
             raise MovedError
 
@@ -195,7 +195,7 @@ class Leader(Tenure):
     # ---- calls -----------------------------------------------------------------------------------
 
     def answer(self, call: Call[A]) -> Handled[A]:
-        """Carry out a call for a caller that awaits what has to wait. Raises the refusal."""
+        """Carry out a call for a coroutine, which awaits the result unless it is the answer. Raises the refusal."""
         answer = self._try_answer(call)
         return answer if isinstance(answer, (Answer, Later)) else self._answer_later(call, answer)
 

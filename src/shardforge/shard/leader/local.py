@@ -1,6 +1,7 @@
 """The door to a leader in this process. `shard/client/door.py` says what each step does.
 
-Transactions and SQL reach a leader only by calls and through this module.
+Transactions and SQL reach a leader only by calls and through the door. This module also exports the few names of
+`shard/leader/` that they need for it.
 """
 
 from __future__ import annotations
