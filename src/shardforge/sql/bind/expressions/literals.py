@@ -165,7 +165,7 @@ def _bind_value_function(scope: Scope, node: Node) -> Expression:
     base = name.removesuffix("_N")
     made = _VALUES[base](scope)
     if base != name:
-        return coerce_typmod(made, min(node.get("typmod", -1), 6), EXPLICIT, scope)
+        return coerce_typmod(made, min(node.get("typmod", 0), 6), EXPLICIT, scope)  # the parser leaves a 0 out
     return made
 
 
