@@ -150,7 +150,7 @@ MUTANTS = {
     ),
     "old definitions replace new ones": (
         an_entry_is_read_slowly_while_later_ones_are_installed,
-        (CatalogStore.install, "if revision.position <= self.position:", "if False:"),
+        (CatalogStore.install, "if revision.position > self.position:", "if True:"),
     ),
     "newcomers do not ask for locks": (
         a_process_joins_while_a_table_is_locked,
