@@ -202,7 +202,7 @@ def changed_default(ddl: Ddl, column: Column, change: Change) -> str:
 def _value_function(node: Node) -> str:
     """CURRENT_DATE and its kin, as written."""
     word = str(node["op"]).removeprefix("SVFOP_").removesuffix("_N")
-    return f"{word}({node['typmod']})" if int(node.get("typmod", -1)) >= 0 else word
+    return f"{word}({node.get('typmod', 0)})" if node["op"].endswith("_N") else word  # the parser leaves a 0 out
 
 
 def _without_implicit(expression: tree.Expression, node: Node) -> tree.Expression:

@@ -97,3 +97,12 @@ def test_a_release_names_one_version_of_the_time_zones() -> None:
     [zones] = [requirement for requirement in wanted if requirement.startswith("tzdata")]
     assert zones.startswith("tzdata==")
     assert f"\n{zones} " in (ROOT / "requirements.lock").read_text("utf-8")
+
+
+async def test_a_default_keeps_a_precision_of_zero() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (a timestamptz DEFAULT CURRENT_TIMESTAMP(0), b time DEFAULT LOCALTIME)")
+        shown = await run(session, "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef ORDER BY adnum")
+        assert shown == [("CURRENT_TIMESTAMP(0)",), ("LOCALTIME",)]
+        assert await run(session, "INSERT INTO t DEFAULT VALUES RETURNING a = date_trunc('second', a)") == [(True,)]
