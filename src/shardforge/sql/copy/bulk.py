@@ -131,7 +131,7 @@ class BulkCopyIn:
         """Store what is left."""
         if self._load is not None:
             await self._pass_on(final=True)
-            await self._settled()
+            await self._await_worker()
         if self._rows is None and isinstance(self._load, _Load):
             if await self._load.finish():
                 return f"COPY {self._load.rows}"
@@ -152,7 +152,7 @@ class BulkCopyIn:
 
     async def _pass_on(self, *, final: bool) -> None:
         """Give what is held to the worker, which works on it while more comes."""
-        await self._settled()
+        await self._await_worker()
         if self._rows is None and self._load is None:
             form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
             if form is not None:
@@ -190,7 +190,7 @@ class BulkCopyIn:
         self._into = into
         self._by_rows = CopyIn(into)
 
-    async def _settled(self) -> None:
+    async def _await_worker(self) -> None:
         """Return when the worker has done what it was given. Raises what is wrong with that."""
         step, self._step = self._step, None
         if step is not None:

@@ -396,3 +396,16 @@ async def test_arrays_of_names_are_read_with_the_catalog(kind: str, text: str) -
         await run(session, f"CREATE TABLE named (v {kind})")
         await copied(session, "COPY named FROM STDIN", f"{text}\n" * 300)
         assert await run(session, "SELECT v::text, count(*) FROM named GROUP BY 1") == [(text, 300)]
+
+
+@pytest.mark.parametrize("target", ["v", "t"], ids=["into a view", "without fast paths"])
+async def test_many_rows_go_one_by_one_where_no_worker_may_read_them(small: list[str], target: str) -> None:
+    body = "BEGIN INSERT INTO t SELECT NEW.*; RETURN NEW; END"
+    async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (_, session):
+        await run(session, "CREATE VIEW v AS TABLE t")
+        await run(session, f"CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS '{body}'")
+        await run(session, "CREATE TRIGGER pass INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION pass()")
+        await run(session, f"SET shardforge.fast_paths_off = {target == 't'}")
+        assert await copied(session, f"COPY {target} FROM STDIN", LINES) == f"COPY {ROWS}"
+        assert not small
+        assert await run(session, SUMS) == EXPECTED
