@@ -86,7 +86,7 @@ async def test_a_mistake_of_ours_is_an_error_of_one_statement(
             raise TypeError("no such thing")
 
         with monkeypatch.context() as patched:
-            patched.setattr(Session, "try_run", lambda *_: None)
+            patched.setattr(Session, "try_run", lambda *_, **__: None)
             patched.setattr(Session, "run", broken)
             answers = await client.ask(sent)
         assert answers[-2:] == ["ERROR XX000 internal error: TypeError: no such thing", "Z I"]
