@@ -136,7 +136,7 @@ async def test_deletes_go_on_after_a_flush_that_found_no_room(tmp_path: Path) ->
             replica = store.router.shard_of(b"h kept").leader.replica
             fill(disk)
             with pytest.raises(Exception, match="No space left"):
-                replica.engine._database.flush(wait=True)
+                replica.machine.engine._database.flush(wait=True)
             await commit(store, b"h gone", None)
             assert await store.coordinator.read_latest(b"h gone") is None
             assert await store.coordinator.read_latest(b"h kept") == value

@@ -61,7 +61,7 @@ async def a_long_lease_runs_out(cluster: Cluster, *, shard: int, restart: bool) 
         cluster[node].host._on_lost(leader)
 
     def is_replaced() -> bool:
-        return any(cluster[node].host.find(shard).group.raft.group.role.name == "LEADER" for node in others)
+        return any(cluster[node].host.find(shard).group.raft.role.name == "LEADER" for node in others)
 
     while has_lease(replica):
         assert not is_replaced(), "two leaders"

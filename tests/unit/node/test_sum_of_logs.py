@@ -24,6 +24,7 @@ def test_the_sum_follows_the_data_between_two_bounds() -> None:
     assert space.logs_size(100 * MB, 160 * MB) == 20 * MB
 
 
+@pytest.mark.interpreted
 async def test_a_log_is_cut_only_beyond_the_sum_and_when_its_shard_is_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -205,6 +205,7 @@ async def test_a_lost_leader_is_replaced_and_catches_up_when_it_is_back(group: G
     await group.settled(b"39")
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("where", ["step", "tick"])
 @given_by(run, 1, 2, 3)
 async def test_a_mistake_in_one_replica_stops_that_one_alone(
