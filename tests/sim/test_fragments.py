@@ -32,9 +32,9 @@ def begun(monkeypatch: pytest.MonkeyPatch) -> list[Fragments]:
 @pytest.mark.parametrize(
     ("seed", "how"),
     [
-        (1, {"workload": "append"}),
+        pytest.param(1, {"workload": "append"}, marks=pytest.mark.slow),
         (2, {"workload": "bank", "streaming": True}),
-        (3, {"workload": "bank", "nodes": 5, "faults": ("move", "split", "crash")}),
+        pytest.param(3, {"workload": "bank", "nodes": 5, "faults": ("move", "split", "crash")}, marks=pytest.mark.slow),
     ],
 )
 def test_commits_are_whole_and_in_order_under_faults(seed: int, how: dict[str, Any], begun: list[Fragments]) -> None:

@@ -199,6 +199,7 @@ def test_a_kept_plan_answers_as_a_fresh_one(seed):
     ],
     ids=["temporary objects", "bodies", "types"],
 )
+@pytest.mark.slow
 def test_a_kept_plan_follows_the_changes_of_one_kind(changed, asked):
     changes = [one for one in CHANGES if any(word in " ".join(one) for word in changed)]
     assert play(1, changes, [one for one in STATEMENTS if any(word in one for word in asked)], rounds=16)["kept"]

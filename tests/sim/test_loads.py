@@ -32,7 +32,7 @@ def run(seed: int, **more: Any) -> Report:
     return simulate(seed, minutes=MINUTES, workload="loads", nodes=3, **more)
 
 
-@pytest.mark.parametrize("seed", slow_after(1, [530, 531]))
+@pytest.mark.parametrize("seed", slow_after(0, [530, 531]))
 def test_a_copy_is_there_whole_or_not_at_all_under_any_fault(seed: int, written: list[int]) -> None:
     report = run(seed)
     assert not report.violations, report

@@ -60,6 +60,7 @@ def test_nothing_is_wrong_while_shards_merge(first: int) -> None:
 
 
 @pytest.mark.parametrize(("seed", "workload", "nodes", "faults"), FOUND)
+@pytest.mark.slow
 def test_what_was_found_stays_mended(seed: int, workload: str, nodes: int, faults: Sequence[str]) -> None:
     report = simulate(seed, minutes=MINUTES, workload=workload, faults=faults, nodes=nodes)
     assert not report.violations, report

@@ -79,6 +79,7 @@ def test_asynchronous_replication_loses_nothing_that_anybody_saw() -> None:
         assert not report.violations, report
 
 
+@pytest.mark.slow
 def test_asynchronous_replication_may_lose_with_its_leader_what_it_acknowledged() -> None:
     assert_noticed(0, workload="counter", faults=("partition",), by="a read saw", asynchronous=True)
 
@@ -99,6 +100,7 @@ def test_no_process_takes_part_in_most_messages(monkeypatch: pytest.MonkeyPatch)
     assert load.busiest()[1] < 0.25
 
 
+@pytest.mark.slow
 def test_a_seed_names_one_run_in_every_process() -> None:
     program = (
         "from shardforge.sim.run import simulate\n"
@@ -120,7 +122,7 @@ def test_a_seed_names_one_run_in_every_process() -> None:
     assert "trace=" in said.pop()
 
 
-@pytest.mark.parametrize("first", slow_after(1, range(1, 25, 6)))
+@pytest.mark.parametrize("first", slow_after(0, range(1, 25, 6)))
 def test_transactions_that_stream_their_writes_are_like_others(first: int) -> None:
     names = sorted(WORKLOADS)
     for seed in range(first, first + 6):

@@ -80,6 +80,7 @@ def test_a_killed_node_comes_back(made: Cluster) -> None:
     assert all(values(made.node_dsn(node))[:2] == [1, 2] for node in made.nodes)
 
 
+@pytest.mark.slow
 def test_nodes_that_were_all_stopped_or_killed_come_back_with_everything() -> None:
     with cluster(nodes=3) as running:
         with psycopg.connect(running.dsn, autocommit=True) as connection:

@@ -202,6 +202,7 @@ def test_a_rolling_restart_costs_no_more_than_a_reconnect(cluster: ClusterProces
     cluster.verify()
 
 
+@pytest.mark.slow
 def test_all_nodes_killed_come_back_and_one_at_another_port(cluster: ClusterProcesses) -> None:
     before = cluster.status()
     with load(cluster) as clients:

@@ -134,6 +134,7 @@ def _until(manifest: Path) -> int:
     return int(json.loads(manifest.read_text(encoding="utf-8"))["until"])
 
 
+@pytest.mark.slow
 def test_an_object_store_holds_encrypted_backups(fresh: ServerProcess, other: ServerProcess, tmp_path: Path) -> None:
     fresh.start()
     with fresh.connect() as connection:
@@ -193,6 +194,7 @@ def test_pg_dump_finds_the_same_in_a_restored_database(fresh: ServerProcess, tmp
 @pytest.mark.parametrize(
     "shape", [pytest.param(one, marks=() if one == "partitioned" else pytest.mark.slow) for one in SHAPES]
 )
+@pytest.mark.slow
 def test_pg_dump_finds_nothing_of_a_copy_that_was_dropped(fresh: ServerProcess, tmp_path: Path, shape: str) -> None:
     fresh.start()
     with fresh.connect() as connection:

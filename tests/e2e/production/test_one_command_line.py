@@ -76,6 +76,7 @@ def test_three_nodes_found_one_cluster_replace_a_disk_and_tell_their_health(clus
 
 
 @pytest.mark.parametrize("disk", slow_after(1, ["empty", "of its time alone"]))
+@pytest.mark.slow
 def test_the_first_node_founds_no_second_cluster_even_without_a_list(cluster: ClusterProcesses, disk: str) -> None:
     first, copy = cluster.add(), cluster.folder / "copy"
     first.stop()

@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.slow import slow_after
+
 SAMPLING_ERROR = 0.1
 """Round trips are a mean over 400 transactions, whose keys lie in the client's own process or not by chance."""
 
@@ -71,7 +73,7 @@ def excesses(cluster: str, budgets: dict[str, Budget], length: float) -> list[st
     return found
 
 
-@pytest.mark.parametrize("cluster", QUICK)
+@pytest.mark.parametrize("cluster", slow_after(2, QUICK))
 def test_one_machine_keeps_its_budgets(cluster: str) -> None:
     assert excesses(cluster, QUICK[cluster], length=0.4) == []
 

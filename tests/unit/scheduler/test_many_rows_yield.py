@@ -62,7 +62,10 @@ async def settled(node):
     await until(lambda: not node.metrics()["commit_marks"])
 
 
-@pytest.mark.parametrize("name", CASES)
+COSTLY = ("keys that change", "ON UPDATE CASCADE", "ON DELETE CASCADE")
+
+
+@pytest.mark.parametrize("name", [pytest.param(n, marks=pytest.mark.slow) if n in COSTLY else n for n in CASES])
 async def test_no_loop_goes_over_all_rows(name):
     before, statement = CASES[name]
     async with running_node() as node:

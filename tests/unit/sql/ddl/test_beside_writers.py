@@ -26,11 +26,12 @@ from tests.beside_writers import (
     play,
 )
 from tests.inprocess import run, session_of
+from tests.slow import slow_after
 
 # ---- many writers --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", slow_after(1, range(2)))
 @pytest.mark.parametrize(
     ("table", "sql"),
     [
