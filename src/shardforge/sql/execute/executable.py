@@ -103,7 +103,7 @@ class Executable:
         if self.one_row is not None:
             self.way = ways.ONE_ROW
         elif self.short_query is not None:
-            self.way = ways.READ_BY_KEY if self.short_query.reads_one_key else ways.SHORT_QUERY
+            self.way = self.short_query.way
 
     def only_key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:
         """The key of the one row that an UPDATE locks first. None if it has no such row, or may fail before that."""

@@ -143,9 +143,9 @@ class SessionState(Process):
         """The part of a compiled body's key that tells how names are looked up."""
         return self.names().scope
 
-    def holds(self, dependencies: Dependencies) -> bool:
+    def holds(self, dependencies: Dependencies, names: Names | None = None) -> bool:
         """Whether the objects and the settings are still those that something was bound to."""
-        names = self.names()
+        names = names or self.names()
         if dependencies is names.held:
             return True
         if dependencies.scope != names.scope:
@@ -236,15 +236,15 @@ class SessionState(Process):
         context = self._context
         return (self.context() if context is None else context).account()
 
-    def check_privileges(self, prepared: Prepared) -> None:
+    def check_privileges(self, prepared: Prepared, names: Names | None = None) -> None:
         """Raises: 42501 unless the current user may run this statement."""
-        access = self.names().access
+        access = (names or self.names()).access
         if access is not None:
             access.check(prepared.needs)
 
-    def statement_context(self) -> ExecContext:
+    def statement_context(self, names: Names | None = None) -> ExecContext:
         """The context for a statement that begins now. `has_same_catalog` compares with the catalog of this moment."""
-        names = self.names()
+        names = names or self.names()
         self.routines.bound = names.catalog.routines if self.overlay is None else None
         self._context_version = names.version
         return self.context(names)

@@ -33,6 +33,7 @@ from shardforge.sql.session.results.outcome import Outcome, changed_one, selecte
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.transaction.admission import is_still_admitted, try_admit
 from shardforge.sql.session.transaction.control import TransactionControl
+from shardforge.telemetry import ways
 
 
 def try_fast_path(
@@ -42,18 +43,24 @@ def try_fast_path(
 
     `is_last` says that nothing can fail between this statement and the implicit commit.
     """
-    query, change = executable.short_query, executable.one_row
-    outcome: Outcome | Parked | None = None
+    query = executable.short_query
     if query is not None:
-        outcome = _try_query(session, prepared, query, params)
-    elif change is not None and not session.read_only:
-        if is_last and _is_whole_transaction(session, change) and try_admit(session, prepared, locks_tables=True):
-            lone = RoutedChange(session, prepared, change, params)
-            if lone.find_leader():
-                return lone
-        outcome = _try_change(session, prepared, change, params)
+        return _counted(session, query.way, _try_query(session, prepared, query, params))
+    change = executable.one_row
+    if change is None or session.read_only:
+        return None
+    if is_last and _is_whole_transaction(session, change):
+        context = try_admit(session, prepared, locks_tables=True)
+        lone = None if context is None else RoutedChange(session, prepared, change, context, params)
+        if lone is not None and lone.find_leader():
+            return lone
+    return _counted(session, ways.ONE_ROW, _try_change(session, prepared, change, params))
+
+
+def _counted(session: TransactionControl, way: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
+    """Count a statement that has ended. A parked one counts itself, and the ordinary way counts a declined one."""
     if isinstance(outcome, Outcome):
-        session.instance.telemetry.ways[executable.way].taken += 1
+        session.instance.telemetry.ways[way].taken += 1
     return outcome
 
 
@@ -76,11 +83,10 @@ def _try_begin_in_transaction(session: TransactionControl, prepared: Prepared) -
     if session.stale is not None or session.settings.as_of:
         return None
     transaction = session.transaction()
-    if not try_admit(session, prepared, locks_tables=True):
-        return None
-    transaction.begin_statement()
-    context = session.statement_context()
-    context.transaction = transaction
+    context = try_admit(session, prepared, locks_tables=True)
+    if context is not None:
+        transaction.begin_statement()
+        context.transaction = transaction
     return context
 
 
@@ -88,7 +94,7 @@ def _try_query(
     session: TransactionControl, prepared: Prepared, query: ShortQuery, params: Sequence[Any]
 ) -> Outcome | Parked | None:
     if _needs_no_transaction(session):
-        context = session.statement_context() if try_admit(session, prepared, locks_tables=False) else None
+        context = try_admit(session, prepared, locks_tables=False)
     else:
         context = _try_begin_in_transaction(session, prepared)
     if context is None:

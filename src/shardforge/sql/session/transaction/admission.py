@@ -29,24 +29,25 @@ ALLOCATIONS_MAX: Final = 4
 """If DDL overtakes four snapshots of one statement, it runs at the last of them with the newer catalog."""
 
 
-def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) -> bool:
-    """Admit a statement to a fast path, if that needs no waiting. Raises: 42501.
+def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) -> ExecContext | None:
+    """Admit a statement to a fast path and return its context, or None if that would take waiting. Raises: 42501.
 
     A query outside a transaction need not lock its tables, as long as no table of this process is locked exclusively.
     """
     catalog, transaction = session.instance.catalog, session.open_transaction
     if catalog.has_pending_ddl() or (session.stale is not None and not session.stale.try_ready()):
-        return False
+        return None
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
-        return False  # its tables may have to be seen as they were then (`older_snapshot`)
+        return None  # its tables may have to be seen as they were then (`older_snapshot`)
     if locks_tables:
         for table, mode, _ in prepared.locks:
             if not catalog.locks.try_acquire(session.lock_owner, table, mode):
-                return False
-    if not session.is_fresh(prepared):
-        return False
-    session.check_privileges(prepared)
-    return True
+                return None
+    names = session.names()
+    if not session.holds(prepared.dependencies, names):
+        return None
+    session.check_privileges(prepared, names)
+    return session.statement_context(names)
 
 
 def is_still_admitted(session: SessionState) -> bool:

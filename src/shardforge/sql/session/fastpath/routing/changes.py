@@ -52,13 +52,20 @@ def change_in(draft: Draft, change: ChangeByKey, route: Route, context: ExecCont
 class RoutedChange(Parked):
     """A lone change. Once it is sent, it can be taken back only while it waits for a lock."""
 
-    def __init__(self, session: TransactionControl, prepared: Prepared, change: OneRow, params: Sequence[Any]) -> None:
+    def __init__(
+        self,
+        session: TransactionControl,
+        prepared: Prepared,
+        change: OneRow,
+        context: ExecContext,
+        params: Sequence[Any],
+    ) -> None:
         super().__init__()
         self._session = session
         self._prepared = prepared
         self._change = change
         self._params = params
-        self._context = session.statement_context()
+        self._context = context
         self._ctx = Parameters(self._context, prepared.arguments(params))
         self.position = session.instance.catalog.position
         """The entry of the catalog's log at which its plan is in force."""
