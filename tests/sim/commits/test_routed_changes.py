@@ -261,7 +261,7 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
         "change.is_self_contained",
         "1",
     ),
-    (the_session_only_reads, choice.try_fast_path, " and not session.read_only", ""),
+    (the_session_only_reads, choice.try_fast_path, " or session.read_only", ""),
     (the_client_cannot_read_the_returned_row, RoutedChange._can_send_row, " == UTF8", ""),
     (a_key_is_inserted_twice, AtLeader.add_row, "raise DeclinedError", "pass"),
     (the_statement_asks_for_its_time, _RoutedPlan.enter, "request.transaction_us", "0"),
