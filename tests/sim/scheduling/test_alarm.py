@@ -88,6 +88,7 @@ def test_workloads_pass_under_faults_and_the_alarm(workload: str, stops: Counter
 
 
 @pytest.mark.mutant
+@pytest.mark.interpreted
 @pytest.mark.usefixtures("stops")
 def test_an_alarm_that_stops_a_leader_amid_its_steps_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shardforge.shard, "INTERRUPTIBLE", True, raising=False)
