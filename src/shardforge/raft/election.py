@@ -30,8 +30,10 @@ class Campaign(enum.Enum):
 
 def tick(raft: Raft) -> None:
     """A follower's or candidate's tick."""
-    raft.election_elapsed += 1
     raft.leaderless_ticks += 1
+    if raft.term > raft.stored_term:
+        return  # its vote is not on disk yet, and the others' disks may be just as slow
+    raft.election_elapsed += 1
     if raft.hurries and not raft.promised:
         raft.stands_in -= 1
         if raft.stands_in <= 0:
@@ -39,7 +41,7 @@ def tick(raft: Raft) -> None:
             raft.stands_in = 2 + raft.hurry_ticks - HURRY_TICKS + raft.random.randrange(raft.hurry_ticks)
             stand(raft)
             return
-    if raft.election_elapsed < raft.randomized_election_ticks:
+    if not raft.is_election_due:
         return
     if stand(raft):
         raft.election_elapsed = 0
@@ -208,8 +210,9 @@ def inherit(raft: Raft, since_us: int) -> None:
 def become_leader(raft: Raft) -> None:
     """Lead, and append the empty entry through which the log before it is committed."""
     assert raft.role is Role.CANDIDATE
+    raft.leaderless_ticks = raft.leaderless_terms = 0
     raft.reset(raft.term)
-    raft.lead, raft.leaderless_ticks = raft.id, 0
+    raft.lead = raft.id
     raft.role = Role.LEADER
     progress = raft.tracker.progress[raft.id]
     progress.become_replicate()

@@ -71,7 +71,7 @@ def on_snapshot(raft: Raft, message: Message) -> None:
 def _follow(raft: Raft, message: Message) -> None:
     if raft.role is not Role.FOLLOWER:
         raft.become_follower(message.term, message.sender)
-    raft.election_elapsed = raft.leaderless_ticks = raft.hurries = 0
+    raft.election_elapsed = raft.leaderless_ticks = raft.leaderless_terms = raft.hurries = 0
     raft.lead = message.sender
     raft.promise(message.sender)
 

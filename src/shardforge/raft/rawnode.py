@@ -327,6 +327,7 @@ class RawNode:
     def stored(self, message: Message) -> list[Message]:
         """A storage-append message is done, durably. The messages that may now be sent to other nodes."""
         raft = self.raft
+        raft.stored_term = max(raft.stored_term, message.term)
         own = raft.id
         others = []
         for response in message.responses:
@@ -343,6 +344,7 @@ class RawNode:
 
     def advance(self, _ready: Ready) -> None:
         """Note that the ready is done. Hosts that write synchronously call this."""
+        self.raft.stored_term = self._hard[0]
         steps, self._advance = self._advance, []
         for message in steps:
             core.step(self.raft, message)

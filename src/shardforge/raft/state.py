@@ -34,6 +34,9 @@ class Role(enum.IntEnum):
 
 
 HURRIES: Final = 10
+TERMS_WITHOUT_BACKOFF: Final = 2
+"""Each further term that begins without a leader doubles the election timeout. One split vote is ordinary."""
+DOUBLINGS_MAX: Final = 3
 HURRY_TICKS: Final = 4
 """The pause before a hurried campaign is drawn by lot from this many ticks, so that few nodes stand at once."""
 UNSENT_MAX: Final = 1024
@@ -52,6 +55,7 @@ class Raft:
         "hurries",
         "id",
         "lead",
+        "leaderless_terms",
         "leaderless_ticks",
         "lease_given_up",
         "log",
@@ -67,6 +71,7 @@ class Raft:
         "reads",
         "role",
         "stands_in",
+        "stored_term",
         "surroundings",
         "term",
         "tracker",
@@ -92,6 +97,8 @@ class Raft:
             self.log.applied_to(config.applied, 0)
         self.conf_index = self.log.applied
         """The index whose membership is in force; changes at or below it are in it."""
+        self.stored_term = self.term
+        """The newest term that is on disk."""
         self.role = Role.FOLLOWER
         self.lead = NO_NODE
         self.transferee = NO_NODE
@@ -104,6 +111,8 @@ class Raft:
         self.election_elapsed = 0
         self.leaderless_ticks = 0
         """For how long it has neither heard a leader nor led."""
+        self.leaderless_terms = 0
+        """How many terms it has entered in that time."""
         self.hurries = 0
         """How often it stands soon, because the connection to the leader's node has broken."""
         self.stands_in = 0
@@ -156,6 +165,12 @@ class Raft:
         return self.surroundings.election_ticks(self.config.election_ticks)
 
     @property
+    def is_election_due(self) -> bool:
+        """Whether the timeout has run out. It grows while elections fail, or slow disks could let none end in time."""
+        doublings = min(max(self.leaderless_terms - TERMS_WITHOUT_BACKOFF, 0), DOUBLINGS_MAX)
+        return self.election_elapsed >= self.randomized_election_ticks << doublings
+
+    @property
     def hurry_ticks(self) -> int:
         """`HURRY_TICKS`, and the time that a whole campaign takes between far nodes."""
         return HURRY_TICKS + 2 * self.surroundings.round_trip_ticks
@@ -168,6 +183,7 @@ class Raft:
             assert term > self.term, "the term fell"
             self.term = term
             self.vote = NO_NODE
+            self.leaderless_terms += 1
         self.lead = NO_NODE
         self.transferee = NO_NODE
         self.lease_given_up = False
