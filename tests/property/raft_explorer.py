@@ -13,6 +13,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import msgspec
+
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange, Transition
 from shardforge.raft.config import Config
 from shardforge.raft.messages import ConfState, Entry, EntryKind, Message, MessageKind, Snapshot
@@ -92,6 +94,7 @@ class Host:
             self.applied = self.flushed = message.snapshot
         if message.responses or self.world.random.random() < 0.5:
             self.durable = self.storage.copy()
+        self.raw.stored(msgspec.structs.replace(message, responses=()))  # the explorer delays the responses itself
         self.respond(message)
 
     def _term_before(self, entry: Entry, message: Message) -> int | None:
