@@ -35,7 +35,7 @@ def test_the_invariants_hold(first: int) -> None:
 
 
 def test_a_seed_names_one_schedule() -> None:
-    first, second = explore(7, 1500), explore(7, 1500)
+    first, second = explore(8, 1500), explore(8, 1500)
     assert first.chosen == second.chosen
     assert first.chosen_last > 20
     assert first.leaders == second.leaders
