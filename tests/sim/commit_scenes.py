@@ -181,7 +181,9 @@ async def a_new_leader_has_yet_to_apply_a_commit(s: Stage) -> None:
     await s.client.run(add(s.a))
     await s.cluster.crash(2)
     s.cluster.world.slow |= {1, 3}
-    await s.expect(1, s.a)
+    readers = [await s.cluster.session(CLIENT) for _ in range(8)]  # a single one may ask after it is applied
+    found = await asyncio.gather(*[reader.value(read(s.a)) for reader in readers], s.other.value(read(s.a)))
+    assert set(found) == {1}
 
 
 async def _a_snapshot_begins_before_a_prewrite(s: Stage, leader: int, waiting: int, prewritten: int) -> None:
