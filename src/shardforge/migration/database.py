@@ -81,8 +81,6 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
             f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
         )
         yield Finding("the database here", why, blocks=False)
-    if source.value(f"SELECT datconnlimit {_OWN}") >= 0:
-        yield Finding("the database's CONNECTION LIMIT", "it does not move; those of roles do", blocks=False)
     if _own_defaults(source).get("default_transaction_read_only", "off") != "off":
         remedy = f"ALTER DATABASE {_name(target)} RESET default_transaction_read_only"
         yield Finding("default_transaction_read_only", "it moves with the database", remedy, blocks=False, where="Here")
@@ -146,7 +144,7 @@ def _setting(whose: str, name: str, value: str) -> str:
 
 
 def rights(source: Server, target: Server) -> Iterator[Definition]:
-    """The owner and the rights that pg_dump leaves out."""
+    """The owner, the rights and the limit of connections, which pg_dump leaves out."""
     [(owner, has_grants)] = source.rows(f"SELECT pg_get_userbyid(datdba), datacl IS NOT NULL {_OWN}")
     database = f"DATABASE {_name(target)}"
     statements = [f"ALTER {database} OWNER TO {quote_identifier(owner)}"]
@@ -157,6 +155,8 @@ def rights(source: Server, target: Server) -> Iterator[Definition]:
         to = "PUBLIC" if public else quote_identifier(grantee)
         statements.append(f"GRANT {right} ON {database} TO {to}{' WITH GRANT OPTION' * passes}")
     yield Definition("the rights on the database", "; ".join(statements))
+    if (limit := source.value(f"SELECT datconnlimit {_OWN}")) >= 0:
+        yield Definition("the database's CONNECTION LIMIT", f"ALTER {database} CONNECTION LIMIT {limit}", needed=False)
     # Up to PostgreSQL 14 this is the default, which the pg_dump of those versions does not write.
     if source.value("SELECT has_schema_privilege('public', oid, 'CREATE') FROM pg_namespace WHERE nspname = 'public'"):
         yield Definition("the rights on schema public", "GRANT CREATE ON SCHEMA public TO PUBLIC")

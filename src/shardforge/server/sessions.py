@@ -231,7 +231,7 @@ class Sessions:
             raise QueryError(f'permission denied for database "{database}"', "42501", detail=detail)
         self._check_room(role)
         if 0 <= role.connection_limit <= self._sessions_of(user) and not role.superuser:
-            raise NetworkError(f'too many connections for role "{user}"', "53300")
+            raise _too_many("role", user)
         own = session_defaults(found, role)
         inherited = defaults_of(self.live)
         chosen = {
@@ -259,15 +259,18 @@ class Sessions:
         return session
 
     async def _admit(self, session: Session, role: Role | None) -> None:
-        """Remove a session that has just begun, and raise 53300, if its role has too many in the whole cluster.
+        """Remove a session that has just begun, and raise 53300, if its role or database has too many in the cluster.
 
         It counts itself, so two that come to different nodes at once cannot both take the last place.
         """
-        if role is None or role.connection_limit < 0 or role.superuser:
+        if role is None or role.superuser:
             return
+        backends, database = session.backends, session.catalog.database
         try:
-            if await session.backends.count_of(session.user) > role.connection_limit:
-                raise NetworkError(f'too many connections for role "{session.user}"', "53300")
+            if role.connection_limit >= 0 and await backends.count_of(session.user) > role.connection_limit:
+                raise _too_many("role", session.user)
+            if database.connection_limit >= 0 and await backends.count_in(database.name) > database.connection_limit:
+                raise _too_many("database", database.name)
             if session.instance not in self.instances:
                 raise TransactionError("this node has ceased to serve", "57P01")
         except BaseException:
@@ -383,6 +386,10 @@ def _become(session: Session, role: str) -> None:
 def shutdown_error() -> QueryError:
     """57P01: the node stops, or somebody has terminated the session."""
     return QueryError("terminating connection due to administrator command", "57P01")
+
+
+def _too_many(kind: str, name: str) -> NetworkError:
+    return NetworkError(f'too many connections for {kind} "{name}"', "53300")
 
 
 def _cancelled() -> QueryError:

@@ -20,7 +20,7 @@ WITHOUT_OIDS = {
     "Collation": "name provider locale ctype encoding library order version comment",
     "Column": "id name typmod identity missing not_null_constraint",
     "CompositeType": "name version comment",
-    "Database": "name comment ctype collate provider locale text_order",
+    "Database": "name comment ctype collate provider locale text_order connection_limit",
     "DefaultPrivileges": "kind",
     "Descent": "parents",
     "Domain": "name typmod version comment extension",

@@ -10,8 +10,8 @@
     s dropped <storage id>                               stored rows that nothing names any more
 
 Fields are msgpack maps by name, so a field added later, with a default, reads from older rows.
-Releases before 0.4.0 would misread newer fields. The mark makes them refuse the row, and so a backup that has it.
-Rows of earlier releases may lack the mark.
+The mark names the first release that reads the row rightly. Earlier ones refuse the row, and so a backup that has it.
+Rows of 0.4.0 and earlier releases may lack the mark.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
+from shardforge.sql.catalog.sharing.new_features import new_feature
 from shardforge.sql.catalog.snapshot import Descriptor
 
 _TAGS: Final[dict[type, bytes]] = {
@@ -62,6 +63,7 @@ _TAGS: Final[dict[type, bytes]] = {
     Subscription: b"u",
 }
 _NEEDS_0_4: Final = b"4"
+_NEEDS_0_5: Final = b"5"
 _encoder = msgspec.msgpack.Encoder()
 _DECODERS: Final[dict[bytes, msgspec.msgpack.Decoder[Any]]] = {
     tag: msgspec.msgpack.Decoder(kind) for kind, tag in _TAGS.items()
@@ -168,12 +170,13 @@ def decode_int(data: bytes) -> int:
 
 def encode_row(database_id: int, descriptor: Descriptor) -> bytes:
     """The stored form of a descriptor; `database_id` is 0 for databases and roles."""
-    return _NEEDS_0_4 + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
+    mark = _NEEDS_0_5 if new_feature(descriptor) else _NEEDS_0_4
+    return mark + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
 
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:
     """(database id, descriptor) of a stored row; StorageError for bytes that are not one."""
-    data = data.removeprefix(_NEEDS_0_4)
+    data = data.removeprefix(_NEEDS_0_4).removeprefix(_NEEDS_0_5)
     try:
         found: Descriptor = _DECODERS[data[:1]].decode(data[5:])
     except (KeyError, msgspec.DecodeError) as failure:

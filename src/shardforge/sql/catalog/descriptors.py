@@ -551,6 +551,7 @@ class Database(msgspec.Struct, frozen=True):
     """Its LC_COLLATE, the provider of its default collation, and the locale of ICU or of the builtin provider."""
     text_order: str = ""
     """The order that follows from these (`types.collation.orders`)."""
+    connection_limit: int = -1
 
     @property
     def postgresql_version(self) -> int:

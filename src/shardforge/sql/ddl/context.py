@@ -36,6 +36,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
 from shardforge.sql.catalog.object_names import WORDS, dictionaries_of
 from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
     CatalogSnapshot,
@@ -49,6 +50,7 @@ from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -225,6 +227,11 @@ class Ddl:
             raise QueryError(f'role "{name}" does not exist', "42704")
         return role
 
+    @property
+    def gate(self) -> VersionGate:
+        """The cluster's version."""
+        return self.store.coordinator.client.host.gate
+
     def notice(self, message: str, sqlstate: str = "00000", *, detail: str = "") -> None:
         """A NOTICE to the client."""
         self.ctx.notice("NOTICE", sqlstate, message, detail=detail)
@@ -385,7 +392,7 @@ class Ddl:
         """Write the changes into the transaction and let the session see them.
 
         Raises: 42P07 (or its kin) when a concurrent transaction took a name first, 42704 when it dropped a type,
-        OutdatedError when it changed one of the objects or dropped what they name, 42501.
+        OutdatedError when it changed one of the objects or dropped what they name, 42501, 55000 amid an upgrade.
         """
         changes = tuple(changes)
         await self._exclude_others(changes)
@@ -399,6 +406,8 @@ class Ddl:
             key = codec.descriptor_key(change.kind, change.database_id, change.id)
             old = self.current(change)
             new = change.descriptor
+            if new is not None:
+                require_version(self.gate, new)
             writes[key] = None if new is None else codec.encode_row(change.database_id, new)
             before = set() if old is None else set(names_of(change.database_id, old))
             after = set() if new is None else set(names_of(change.database_id, new))

@@ -23,7 +23,6 @@ from shardforge.sql.parse.options import options_by_name
 _FIXED: Final = {
     "encoding": ("utf8", "utf-8", "unicode", "default"),
     "tablespace": ("pg_default", "default"),
-    "connection_limit": ("-1", "default"),
     "strategy": ("wal_log", "file_copy", "default"),
 }
 
@@ -48,6 +47,17 @@ def _flag(option: str, arg: Node | None) -> bool:
     return _FLAGS[text]
 
 
+def _connection_limit(arg: Node | None) -> int:
+    if arg is None:
+        return -1
+    if "Integer" not in arg:
+        raise QueryError("connection_limit requires an integer value", "42601")
+    limit = int(_text(arg))
+    if limit < -1:
+        raise QueryError(f"invalid connection limit: {limit}", "22023")
+    return limit
+
+
 async def _template(ddl: Ddl, name: str) -> Database:
     """The database that is copied, which nobody drops or renames meanwhile. Raises: 3D000, 42501, OutdatedError."""
     found = ddl.catalog.database_named(name)
@@ -64,7 +74,7 @@ async def create_database(ddl: Ddl, node: Node) -> str:
     """CREATE DATABASE with all that its template has. Options that would mean another encoding: 0A000."""
     ddl.forbid_in_block("CREATE DATABASE")
     name = checked_name(node["dbname"])
-    owner, source = ddl.owner, "template1"
+    owner, source, limit = ddl.owner, "template1", -1
     flags = {}
     locale: dict[str, str] = {}
     for option, arg in options_by_name(node.get("options", [])).items():
@@ -74,6 +84,8 @@ async def create_database(ddl: Ddl, node: Node) -> str:
             source = source if arg is None else _text(arg)
         elif option in ("allow_connections", "is_template"):
             flags[option] = _flag(option, arg)
+        elif option == "connection_limit":
+            limit = _connection_limit(arg)
         elif option in database_locales.OPTIONS:
             locale |= {} if arg is None else {option: _text(arg)}
         elif option not in _FIXED:
@@ -90,6 +102,7 @@ async def create_database(ddl: Ddl, node: Node) -> str:
         template=flags.get("is_template", False),
         closed=not flags.get("allow_connections", True),
         settings=settings_from(template),
+        connection_limit=limit,
     )
     database = database_locales.with_locale(ddl, database, template, locale)
     await ddl.put(database)
@@ -98,7 +111,7 @@ async def create_database(ddl: Ddl, node: Node) -> str:
 
 
 async def alter_database(ddl: Ddl, node: Node) -> str:
-    """ALTER DATABASE with IS_TEMPLATE and ALLOW_CONNECTIONS."""
+    """ALTER DATABASE with IS_TEMPLATE, ALLOW_CONNECTIONS and CONNECTION LIMIT."""
     database = database_named(ddl, node["dbname"])
     for option, arg in options_by_name(node.get("options", [])).items():
         if option == "is_template":
@@ -107,7 +120,9 @@ async def alter_database(ddl: Ddl, node: Node) -> str:
             if database.id == ddl.database_id and not _flag(option, arg):
                 raise QueryError("cannot disallow connections for current database", "22023")
             database = replace(database, closed=not _flag(option, arg))
-        elif option not in ("connection_limit", "tablespace"):
+        elif option == "connection_limit":
+            database = replace(database, connection_limit=_connection_limit(arg))
+        elif option != "tablespace":
             raise QueryError(f'option "{option}" not recognized', "42601")
         elif _text(arg).lower() not in _FIXED[option]:
             raise unsupported(f"{option} {_text(arg)} of a database")

@@ -31,7 +31,7 @@ def pg_database(ctx: VirtualContext) -> Iterator[Record]:
             "datistemplate": database.template,
             "datallowconn": not database.closed,
             "dathasloginevt": False,
-            "datconnlimit": -1,
+            "datconnlimit": database.connection_limit,
             "datfrozenxid": 0,
             "datminmxid": 1,
             "dattablespace": 1663,

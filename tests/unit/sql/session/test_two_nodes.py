@@ -29,6 +29,21 @@ async def test_the_sessions_of_a_role_and_of_a_database_are_counted_at_all_nodes
         await admin.execute("DROP DATABASE d")
 
 
+async def test_the_connection_limit_of_a_database_counts_all_nodes_and_spares_superusers() -> None:
+    async with pair() as both:
+        admin = await both.connect_to_leader()
+        await admin.execute("CREATE ROLE r LOGIN")
+        await admin.execute("CREATE DATABASE d CONNECTION LIMIT 1")
+        await both.connect(user="r", database="d")
+        with pytest.raises(asyncpg.TooManyConnectionsError, match='for database "d"'):
+            await both.connect(user="r", database="d", port=both.node.address[1])
+        await both.connect(database="d")
+        with pytest.raises(asyncpg.InvalidParameterValueError):
+            await admin.execute("ALTER DATABASE d CONNECTION LIMIT -2")
+        await admin.execute("ALTER DATABASE d CONNECTION LIMIT 3")
+        await both.connect(user="r", database="d", port=both.node.address[1])
+
+
 async def test_a_node_that_stops_frees_its_locks_and_ends_no_listener() -> None:
     async with pair() as both:
         listener, heard = await both.connect_to_leader(), []

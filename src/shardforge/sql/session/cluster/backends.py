@@ -49,6 +49,10 @@ class Backends:
         """How many sessions a role has."""
         return sum(await _OF_ROLE.ask_all(self._instance, user))
 
+    async def count_in(self, database: str) -> int:
+        """How many sessions a database has."""
+        return sum(await _OF_DATABASE.ask_all(self._instance, (database, 0, 0.0)))
+
     async def reload(self) -> bool:
         """Have every process read its configuration again; whether all could."""
         return all(await RELOAD.ask_all(self._instance, None))

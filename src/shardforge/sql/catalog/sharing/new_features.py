@@ -1,0 +1,37 @@
+"""The definitions that nodes of the previous release must not read (docs/design/upgrades.md). PURE.
+
+Such a node ignores the fields that it does not know, and drops them when it writes the descriptor again.
+Invariant: no descriptor that the previous release can make has a new feature, so each can still be changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.versions import ClusterVersion, VersionGate
+
+SINCE: Final = ClusterVersion.V0_5
+
+
+def new_feature(descriptor: Descriptor) -> str:
+    """The name of a feature in a definition that the previous release lacks; "" if there is none."""
+    return next(_features(descriptor), "")
+
+
+def require_version(gate: VersionGate, descriptor: Descriptor) -> None:
+    """Raises: 55000 if the cluster may have a node that would misread the definition."""
+    if not gate.allows(SINCE) and (feature := new_feature(descriptor)):
+        raise QueryError(
+            f'"{descriptor.name}" cannot use {feature} until the cluster\'s version is {SINCE.label}',
+            "55000",
+            hint="Finish the upgrade of all nodes, and reset cluster.hold_version.",
+        )
+
+
+def _features(descriptor: Descriptor) -> Iterator[str]:
+    if isinstance(descriptor, Database) and descriptor.connection_limit >= 0:
+        yield "a CONNECTION LIMIT"

@@ -1,0 +1,61 @@
+"""No definition reaches a node of the previous release that would misread it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from shardforge.backup import creation, recovery
+from shardforge.backup.archive import Archive
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.place import StoredPlace
+from shardforge.errors import QueryError
+from shardforge.node import Node
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.stored_rows import stored_rows
+from shardforge.versions import OLDEST
+from tests.inprocess import failure, run, running_node, session_of
+
+NEW = {
+    "a CONNECTION LIMIT": ["CREATE DATABASE shop", "ALTER DATABASE shop CONNECTION LIMIT 5"],
+}
+"""Each feature with a script whose last statement needs it."""
+
+
+def before_the_raise(node: Node) -> Any:
+    return patch.object(node.peering.gate, "allows", lambda since: since <= OLDEST)
+
+
+async def marks(node: Node) -> set[bytes]:
+    [rows] = await stored_rows(session_of(node).coordinator, codec.CATALOG_PREFIX)
+    return {row[:1] for _, row in rows}
+
+
+@pytest.mark.parametrize("feature", NEW)
+async def test_a_new_definition_is_refused_before_the_raise_and_marked_after_it(feature: str) -> None:
+    *old, new = NEW[feature]
+    async with running_node() as node:
+        session = session_of(node)
+        with before_the_raise(node):
+            for sql in old:
+                await run(session, sql)
+            error = await failure(session, new)
+        assert (error.sqlstate, feature in error.message) == ("55000", True), error.message
+        assert b"5" not in await marks(node)
+        await run(session, new)
+        assert b"5" in await marks(node)
+
+
+async def test_a_restore_waits_for_the_raise(tmp_path: Path) -> None:
+    archive = await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+    async with running_node() as node:
+        await run(session_of(node), "CREATE DATABASE shop CONNECTION LIMIT 5")
+        await creation.create(LocalCluster(node.instance), archive)
+    async with running_node() as node:
+        with before_the_raise(node), pytest.raises(QueryError, match='"shop" cannot use a CONNECTION LIMIT'):
+            await recovery.restore(LocalCluster(node.instance), archive)
+        await recovery.restore(LocalCluster(node.instance), archive)
+        assert await run(session_of(node), "SELECT datconnlimit FROM pg_database WHERE datname = 'shop'") == [(5,)]
