@@ -1,4 +1,4 @@
-"""The context of a DDL statement: `DdlContext` is the session's side, `Ddl` the statement's.
+"""The context of a DDL statement: its locks, its changes and its names.
 
 `Ddl.apply` is the only place where descriptors are written. It puts an object's row and the rows of its names
 into the session's transaction, and moves the session to an overlay snapshot, so that the next step sees the change.
@@ -11,15 +11,14 @@ for a change, mostly in the mode that PostgreSQL takes. Other objects are locked
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
@@ -35,7 +34,6 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
 from shardforge.sql.catalog.object_names import WORDS, dictionaries_of
-from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
@@ -43,21 +41,18 @@ from shardforge.sql.catalog.snapshot import (
     Change,
     Descriptor,
 )
-from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import names_of
-from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, modes_of
+from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below, types_below, types_of
+from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
 from shardforge.sql.ddl.privileges import ownership
-from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
-    from pathlib import Path
 
-    from shardforge.sql.bulk.workers import Workers
     from shardforge.sql.catalog.snapshot import StoredRelation
-    from shardforge.sql.statistics.renewal import Renewer
 
 Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in WORDS)
@@ -77,91 +72,6 @@ class OutdatedError(TransactionError):
         self, message: str = "could not serialize access due to concurrent update", sqlstate: str = "40001"
     ) -> None:
         super().__init__(message, sqlstate)
-
-
-class DdlContext(Protocol):
-    """The session as DDL sees it."""
-
-    catalog: CatalogSnapshot
-    """The catalog, own uncommitted changes included; DDL assigns the changed one."""
-
-    @property
-    def transaction(self) -> Transaction: ...
-    @property
-    def search_path(self) -> tuple[str, ...]: ...
-    @property
-    def settings(self) -> BindSettings: ...
-    @property
-    def createrole_self_grant(self) -> str: ...
-    @property
-    def password_encryption(self) -> str: ...
-    @property
-    def checks_bodies(self) -> bool:
-        """Whether CREATE FUNCTION reads what it is given."""
-        ...
-
-    @property
-    def store(self) -> CatalogStore: ...
-    @property
-    def workers(self) -> Workers | None:
-        """The workers for bulk work."""
-        ...
-
-    @property
-    def renewer(self) -> Renewer | None: ...
-    @property
-    def statement_us(self) -> int: ...
-    @property
-    def lock_owner(self) -> LockOwner: ...
-    @property
-    def session_id(self) -> int: ...
-    @property
-    def user(self) -> str: ...
-    @property
-    def session_user(self) -> str: ...
-    @property
-    def runs_python(self) -> bool:
-        """Whether functions in Python may be made."""
-        ...
-
-    @property
-    def search_files(self) -> Path | None:
-        """The folder with files for dictionaries."""
-        ...
-
-    @property
-    def access(self) -> Access | None:
-        """The user's access rights; None: they are unlimited."""
-        ...
-
-    @property
-    def in_block(self) -> bool: ...
-    @property
-    def shares_transaction(self) -> bool: ...
-    @property
-    def in_body(self) -> bool:
-        """Whether the statement is one of a routine's body."""
-        ...
-
-    @property
-    def execution(self) -> Any:
-        """The executor's context, for expressions over rows (defaults, index expressions, checks)."""
-        ...
-
-    @property
-    def restricted(self) -> bool:
-        """Whether the statement is run by code inside `as_owner`."""
-        ...
-
-    def as_owner(self, table: Table) -> AbstractContextManager[None]:
-        """Let the table's owner be the current user meanwhile, and keep the owner's code from changing the session."""
-        ...
-
-    async def sessions_left(self, database: str) -> int:
-        """How many other sessions use a database, and go on doing so."""
-        ...
-
-    def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None: ...
 
 
 class Ddl:

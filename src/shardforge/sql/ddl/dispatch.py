@@ -15,10 +15,11 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
 from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
 from shardforge.sql.ddl.comment import comment
-from shardforge.sql.ddl.context import Ddl, DdlContext, Node, OutdatedError
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database
 from shardforge.sql.ddl.drop.statements import drop
 from shardforge.sql.ddl.extensions import alter_extension, create_extension
+from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.indexes.create_index import create_index
 from shardforge.sql.ddl.indexes.reindex import reindex
 from shardforge.sql.ddl.indexes.statistics import create_statistics, set_target

@@ -15,7 +15,8 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.large_objects import ALL_RIGHTS, LargeObject, missing, tables_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.context import Ddl, DdlContext, Node
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.privileges.acl import changed, with_owner, without_role
 from shardforge.sql.ddl.privileges.grants import change_of
 from shardforge.sql.ddl.privileges.ownership import check_becomes
