@@ -9,6 +9,7 @@ Source: PostgreSQL 15, src/backend/regex/regc_pg_locale.c.
 from __future__ import annotations
 
 import re
+import string
 import unicodedata
 from array import array
 from collections.abc import Iterable
@@ -20,6 +21,10 @@ from shardforge.scheduler import sliced
 
 Ranges: TypeAlias = tuple[tuple[int, int], ...]
 """A set of characters: the first and last code point of each run, in order."""
+
+BLANKS: Final = " \t\n\r\v\f"
+"""White space in SQL and in the texts of values. Python's `strip`, `split` and `\\s` take many more characters."""
+_ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 CODE_MAX: Final = 0x10FFFF
 UNICODE_VERSION: Final = "14.0.0"
@@ -138,6 +143,11 @@ def upper(text: str) -> str:
     if len(text) > sliced.STRETCH:
         return sliced.changed(text, upper)
     return text.upper() if text.isascii() else text.translate(_translation("to upper"))
+
+
+def ascii_lower(text: str) -> str:
+    """Lower case for names, keywords and units, in which only ASCII's letters have a case."""
+    return text.lower() if text.isascii() else text.translate(_ASCII_LOWER)
 
 
 def folded(text: str) -> str:

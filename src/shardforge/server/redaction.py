@@ -3,7 +3,7 @@
     ALTER ROLE ann PASSWORD 'secret'   ->   ALTER ROLE ann PASSWORD ...
     SELECT a FROM t WHERE b = 'x'      ->   SELECT a FROM t WHERE b = ?
 
-It also takes texts that are no SQL, as those are logged too. Source: PostgreSQL 15, chapter 4.1 (lexical structure).
+It also takes texts that are no SQL, as those are logged too.
 """
 
 from __future__ import annotations
@@ -12,32 +12,14 @@ import re
 from functools import lru_cache
 from typing import Final
 
+from shardforge.sql.parse.lexemes import lexemes
+
 SHOWN_MAX: Final = 10_000
 """The most characters of a text that are shown."""
 
-_tokens = re.compile(
-    r"""
-    (?P<kept>
-        "(?:[^"]|"")*+"?
-      | (?! [eEbBxXnN]' | [uU]&' ) [^\W\d][\w$]*+
-      | \$[0-9]++
-    )
-  | (?P<comment> --[^\n]*+ | /\*.*?(?:\*/|\Z) )
-  | [eE]'(?:[^'\\]|\\.|'')*+'?
-  | (?:[bBxXnN]|[uU]&)?'(?:[^']|'')*+'?
-  | \$(?P<tag>(?:[^\W\d]\w*+)?)\$.*?(?:\$(?P=tag)\$|\Z)
-  | (?:[0-9]|\.[0-9])[\w.]*+(?:(?<=[eE])[+-][0-9]++)?
-    """,
-    re.VERBOSE | re.DOTALL,
-)
+_KEPT: Final = ("word", "quoted", "parameter", "sign")
 _password = re.compile(r"\s*+(?:create|alter)\s++(?:role|user|group)\b.*?\bpassword\b", re.IGNORECASE | re.DOTALL)
 _secret = re.compile(r"password|subscription", re.IGNORECASE)
-
-
-def _shown(token: re.Match[str]) -> str:
-    if token["kept"]:
-        return token[0]
-    return "" if token["comment"] else "?"
 
 
 def logged_message(message: str, statement: str) -> str:
@@ -52,6 +34,13 @@ def redacted(text: str) -> str:
 
 @lru_cache(maxsize=1024)
 def _redacted(text: str) -> str:
-    found = _tokens.sub(_shown, text)
+    pieces: list[str] = []
+    done = 0
+    for kind, start, end, _ in lexemes(text):
+        if kind not in _KEPT:
+            parts_words = start > 0 and not text[start - 1].isspace() and text[end : end + 1].strip() != ""
+            pieces += [text[done:start], "?" if kind != "comment" else " " if parts_words else ""]
+            done = end
+    found = "".join([*pieces, text[done:]])
     secret = _password.match(found)
     return found if secret is None else secret[0] + " ..."

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 from typing import Final
 
 from xxhash import xxh3_64_digest
 
 from shardforge.server.redaction import SHOWN_MAX, redacted
+from shardforge.sql.parse.lexemes import words
 from shardforge.sql.parse.libpg_query import normalize
 
 _BEGINNING: Final = 2000
 """A text beyond `SHOWN_MAX` is known by this many characters."""
-_token = re.compile(r'--[^\n]*+|/\*.*?\*/|("(?:[^"]|"")*+")|([\w$]++|[^\s;])', re.DOTALL)
 
 
 def counted_as(text: str, *, planned: bool) -> tuple[int, str]:
@@ -26,5 +25,5 @@ def _counted_as(text: str, planned: bool, cut: bool) -> tuple[int, str]:
     shown = ((normalize(text) if planned else None) or redacted(text)).strip().removesuffix(";")
     if cut:
         shown = shown[:_BEGINNING] + " ..."
-    words = " ".join([quoted or word.lower() for quoted, word in _token.findall(shown) if quoted or word])
-    return int.from_bytes(xxh3_64_digest(words.encode(errors="replace")), signed=True) or 1, shown
+    significant = " ".join([word for word in words(shown) if word != ";"])
+    return int.from_bytes(xxh3_64_digest(significant.encode(errors="replace")), signed=True) or 1, shown

@@ -16,6 +16,8 @@ from shardforge.server.redaction import redacted
         ("VALUES ('it''s', E'a\\'b', $$x'$$, $q$ $$ $q$, U&'d', x'1F')", "VALUES (?, ?, ?, ?, ?, ?)"),
         ("SELECT 1.5e-3, .5, 0x1F, -7, a[1:2], 1_000", "SELECT ?, ?, ?, -?, a[?:?], ?"),
         ("SELECT 1 -- it's 5\n, 2 /* 'x */ , 'y'", "SELECT ? \n, ?  , ?"),
+        ("SELECT /* /* */ ' */ 'x', E'a' -- c\n'\\' y'", "SELECT  ?, ?"),
+        ("ALTER/**/ROLE ann -- c\rPASSWORD unquoted", "ALTER ROLE ann \rPASSWORD ..."),
         ("SELECT 'never closed", "SELECT ?"),
         ("CREATE TABLE t (a varchar(3) DEFAULT 'x')", "CREATE TABLE t (a varchar(?) DEFAULT ?)"),
         ("alter user ann with password 'x' login", "alter user ann with password ..."),

@@ -5,24 +5,19 @@ SELECT 'it\'s', 'a', "b\"  ->  SELECT E'it\'s', 'a', "b\"
 
 from __future__ import annotations
 
-import re
-from typing import Final
-
-_TOKENS: Final = re.compile(
-    r"""
-    --[^\n\r]*+
-  | /\*(?>(?:[^*/]++|\*++(?!/)|/++(?!\*))*)\*++/
-  | "(?:[^"]++|"")*+"
-  | \$([A-Za-z_\x80-\U0010ffff]\w*)?\$ (?s:.)*? \$(?(1)\1)\$
-  | [A-Za-z_\x80-\U0010ffff][\w$]*+ (?>(?:&? '(?:[^'\\]++|\\(?s:.)|'')*+')?)
-  | (?P<plain> '(?:[^'\\]++|\\(?s:.)|'')*+')
-    """,
-    re.VERBOSE,
-)
+from shardforge.sql.parse.lexemes import lexemes
 
 
 def with_escapes(text: str) -> str:
     """The text as a parser reads it to which only E'' strings have escapes."""
     if "\\" not in text:
         return text
-    return _TOKENS.sub(lambda found: f"E{found[0]}" if found["plain"] and "\\" in found[0] else found[0], text)
+    pieces: list[str] = []
+    done = 0
+    for kind, start, end, _ in lexemes(text, backslashes_escape=True):
+        if kind == "string" and text[start] in "'nN" and text.find("\\", start, end) >= 0:
+            before = text[start - 1 : start]
+            mark = "NCHAR E" if text[start] != "'" else " E" if before.isalnum() or before in ("_", "$") else "E"
+            pieces += [text[done:start], mark]
+            done = text.index("'", start)
+    return "".join([*pieces, text[done:]])

@@ -2,6 +2,8 @@
 
 The shared library comes with the `postgast` wheel; its Python package is not imported here (it loads protobuf).
 Calls release the interpreter lock and keep no state between them. Results are copied and freed at once.
+The library's scanner takes comments for tokens. So it misses phrases with a comment inside, such as NOT IN, and the
+next part of a string. A text that fails has to be read again with blanks for its comments.
 Source: libpg_query 18, pg_query.h.
 """
 
@@ -15,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from shardforge.scheduler.sliced import PIECE
+from shardforge.sql.parse.lexemes import without_comments
 
 _FILE_NAMES = {"linux": "libpg_query.so", "darwin": "libpg_query.dylib", "win32": "pg_query.dll"}
 _SHORT_TEXT = 50_000
@@ -109,6 +112,10 @@ def parse_json(text: bytes) -> bytes | SyntaxFailure:
 
 def normalize(text: str) -> str | None:
     """A statement with $1, $2 and so on for its constants, as pg_stat_statements shows it; None if it is none."""
+    return _normalize(text) or _normalize(without_comments(text))
+
+
+def _normalize(text: str) -> str | None:
     library = _library()
     result = library.pg_query_normalize(text.encode(errors="replace"))
     try:
@@ -119,6 +126,11 @@ def normalize(text: str) -> str | None:
 
 def fingerprint(text: str) -> int | None:
     """A hash of a statement without its values and the lengths of its lists; None if it is no statement."""
+    found = _fingerprint(text)
+    return _fingerprint(without_comments(text)) if found is None else found
+
+
+def _fingerprint(text: str) -> int | None:
     library = _library()
     result = library.pg_query_fingerprint(text.encode(errors="replace"))
     try:

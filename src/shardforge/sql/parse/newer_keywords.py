@@ -11,16 +11,13 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.parse.lexemes import lexemes
 from shardforge.sql.parse.libpg_query import SyntaxFailure
 
 _ENDINGS: Final = "array|arrayagg|exists|objectagg|query|table|value"
 _KEYWORD: Final = re.compile(f"json_(?:{_ENDINGS})", re.IGNORECASE | re.ASCII)
 _MASK: Final = "json$"
 _MASKED: Final = re.compile(rf'"json\$(?=(?:{_ENDINGS})")'.encode())
-_TOKEN: Final = re.compile(
-    r"""--[^\n]*|/\*.*?\*/|[eE]'(?:[^'\\]++|\\.|'')*'|'[^']*'|"[^"]*"|(\$(?!\d)\w*\$).*?\1|[\w$]+|\S""", re.DOTALL
-)
 _TEXT_MAX: Final = 1_000_000
 _WORK_MAX: Final = 10_000_000
 """The characters that all attempts together may read, because each mask costs a reading of the whole text."""
@@ -29,7 +26,7 @@ _WORK_MAX: Final = 10_000_000
 def parsed_with_names(
     text: str, failure: SyntaxFailure, parse: Callable[[bytes], bytes | SyntaxFailure]
 ) -> bytes | SyntaxFailure:
-    """The tree of a text that has failed, if masks help. Otherwise the failure that lies furthest in the text."""
+    """The tree of a text without comments that has failed, if masks help. Otherwise the failure that lies furthest."""
     if len(text) > _TEXT_MAX or _KEYWORD.search(text) is None or _MASK in text.lower():
         return failure
     for _ in range(_WORK_MAX // len(text)):
@@ -50,15 +47,13 @@ def _keyword_at(text: str, error: int) -> int | None:
     """The offset of the keyword that stands at an error, right before it, or before the parentheses around it."""
     calls: list[int | None] = []
     last = None
-    for token in _TOKEN.finditer(text):
-        yield_point()
-        own = token.start() if _KEYWORD.fullmatch(token[0]) else None
-        if token.start() >= error:
+    for _, start, end, _ in lexemes(text):
+        own = start if _KEYWORD.fullmatch(text, start, end) else None
+        if start >= error:
             return next((at for at in (own, last, *calls[-1:]) if at is not None), None)
-        if token[0] == "(":
+        if text[start] == "(":
             calls.append(last)
-        elif token[0] == ")":
+        elif text[start] == ")":
             del calls[-1:]
-        if not token[0].startswith(("--", "/*")):
-            last = own
+        last = own
     return last

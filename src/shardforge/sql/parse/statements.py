@@ -18,6 +18,7 @@ import msgspec
 from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import free_tree_later, on_thread, yield_point
+from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import Marked, is_long_change, marked
 from shardforge.sql.parse.long_values import LongValues
@@ -30,7 +31,8 @@ Node: TypeAlias = dict[str, Any]
 _EXPRESSION_PREFIX = "SELECT "
 _TYPE_PREFIX = "SELECT NULL::"
 _AS_OF = re.compile(r"\bas\s+of\s+system\s+time\b", re.IGNORECASE)
-_SHOW_SHARDS = re.compile(r"\s*show\s+shards\s+from\s+(table\b.*?)[\s;]*", re.IGNORECASE | re.DOTALL)
+_SHOW_SHARDS = re.compile(r"\s*show\s+shards\s+from\s+(table\b.*?)[\s;]*", re.IGNORECASE | re.DOTALL | re.ASCII)
+_SHARDS = re.compile("shards", re.IGNORECASE | re.ASCII)
 _GRAMMAR_ERRORS = {
     "CREATE SCHEMA IF NOT EXISTS cannot include schema elements": "0A000",
     "MATCH PARTIAL not yet implemented": "0A000",
@@ -135,12 +137,25 @@ def _parsed(encoded: bytes) -> bytes | SyntaxFailure:
     return on_thread(parse_json, encoded) if len(encoded) > LONG_TEXT else parse_json(encoded)
 
 
+def _parsed_again(text: str, failure: SyntaxFailure) -> bytes | SyntaxFailure:
+    """The tree of a text that may have failed only at a comment or at a newer keyword, or the failure that remains."""
+    blanked = without_comments(text)
+    result = failure if blanked == text else _parsed(sliced.encoded(blanked, "surrogatepass"))
+    if isinstance(result, SyntaxFailure):
+        result = parsed_with_names(blanked, result, _parsed)
+    if isinstance(result, SyntaxFailure) and result.position and len(blanked) != len(text):
+        location = len(sliced.encoded(blanked[: result.position - 1], "surrogatepass"))
+        before = sliced.encoded(text, "surrogatepass")[:location].decode(errors="surrogatepass")
+        return SyntaxFailure(result.message, len(before) + 1)
+    return result
+
+
 def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
     if b"\0" in encoded:
         raise QueryError('invalid byte sequence for encoding "UTF8": 0x00', "22021")
     result = _parsed(encoded)
     if isinstance(result, SyntaxFailure):
-        result = parsed_with_names(text, result, _parsed)
+        result = _parsed_again(text, result)
     if isinstance(result, SyntaxFailure):
         hint = (
             _AS_OF_HINT
@@ -186,7 +201,7 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
     ):
         return found_lists
     encoded = sliced.encoded(text, "surrogatepass")
-    shown = _SHOW_SHARDS.fullmatch(text)
+    shown = _SHOW_SHARDS.fullmatch(without_comments(text)) if len(text) <= LONG_TEXT and _SHARDS.search(text) else None
     if shown is not None:
         return [_show_shards(text, shown[1])]
     found = _tree(text, encoded)

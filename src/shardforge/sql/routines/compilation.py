@@ -5,12 +5,12 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_comp.c (do_compile), src/backend/ex
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
-from typing import Final
+from itertools import pairwise
 
 from msgspec.structs import replace
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
@@ -23,6 +23,7 @@ from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse, parse_type_name
+from shardforge.sql.parse.lexemes import words
 from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.parser import PREFERRED, Parser
 from shardforge.sql.routines.program import Program
@@ -36,8 +37,6 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
-
-_CURRENT_OF: Final = re.compile(r"\bcurrent\s+of\b", re.IGNORECASE)
 
 
 def signature_text(routine: Routine) -> str:
@@ -159,7 +158,7 @@ def compiled(
         body.checked = ()
     if routine.language == "sql":
         body.preferred = "column"
-        body.statements = [Fragment(s.text.strip(), names, n) for n, s in enumerate(parse(routine.source), 1)]
+        body.statements = [Fragment(s.text.strip(BLANKS), names, n) for n, s in enumerate(parse(routine.source), 1)]
     elif routine.language != PYTHON:
         named = [parameter.name for parameter in routine.parameters if parameter.name]
         if twice := [name for name in named if named.count(name) > 1]:
@@ -171,7 +170,7 @@ def compiled(
 def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: BindSettings) -> None:
     """Parse a body in PL/pgSQL into `body`."""
     body.variables.append(Variable("found", oids.BOOL))
-    body.changes_current = _CURRENT_OF.search(source) is not None
+    body.changes_current = ("current", "of") in pairwise(words(source))
     names.slots["found"] = body.found = len(body.variables) - 1
     parser: Parser | None = None
     try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.routines import syntax
@@ -397,9 +398,9 @@ class Parser(Reader):
                 start = self.token.start
                 continue
             self.advance()
-        parts.append(self.text[start : self.token.start])
+        parts.append(self.text_since(start))
         self.expect_sign(";")
-        source = self.fragment(" ".join(parts).strip(), line)
+        source = self.fragment(" ".join(parts).strip(BLANKS), line)
         source.is_statement = True
         return syntax.Run(line, source, into, call=first.is_word("call"))
 

@@ -95,6 +95,10 @@ class Reader:
         self.at += 1
         return token
 
+    def text_since(self, start: int) -> str:
+        """The text from an offset to the end of the last token read. A comment behind that is left out."""
+        return self.text[start : self.before.end]
+
     def unexpected(self) -> QueryError:
         """42601 at the next token."""
         token = self.token
@@ -191,7 +195,7 @@ class Reader:
             elif token.is_word("end"):
                 depth -= 1
             self.at += 1
-        text = self.text[start : self.token.start].strip()
+        text = self.text_since(start)
         if not text:
             raise QueryError("missing expression", "42601") if ";" in ends else self.unexpected()
         if not keep:
@@ -326,7 +330,7 @@ class Reader:
         while depth or not (self.token.is_sign(";", ":=", "=") or self.token.is_word("not", "default", "collate")):
             depth += self.token.is_sign("(", "[") - self.token.is_sign(")", "]")
             self.advance()
-        written = self.text[start : self.token.start].strip()
+        written = self.text_since(start)
         if not written:
             raise QueryError("missing data type declaration", "42601")
         type_oid, typmod, domain = self._type_of(written, self.names)
@@ -368,7 +372,7 @@ class Reader:
                 while depth or not self.token.is_sign(",", ")"):
                     depth += self.token.is_sign("(") - self.token.is_sign(")")
                     self.advance()
-                type_oid, typmod, _ = self._type_of(self.text[start : self.token.start], outer)
+                type_oid, typmod, _ = self._type_of(self.text_since(start), outer)
                 arguments.append((argument, self.declare(argument, type_oid, typmod)))
                 if self.accept_sign(")"):
                     break

@@ -5,27 +5,18 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_scanner.c; src/backend/parser/scan.
 
 from __future__ import annotations
 
-import re
 from typing import Final, NamedTuple
 
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.parse.lexemes import lexemes
 
-_TOKEN: Final = re.compile(
-    r"""
-    (?P<space>\s+|--[^\n]*)
-  | (?P<comment>/\*)
-  | (?P<string>(?:[bBxXnN]|[uU]&)?'(?:[^']|'')*')
-  | (?P<escaped>[eE]'(?:[^'\\]|''|\\.)*')
-  | (?P<quoted>"(?:[^"]|"")+")
-  | (?P<dollar>\$(?P<tag>(?:[^\W\d]\w*)?)\$)
-  | (?P<parameter>\$\d+)
-  | (?P<word>[^\W\d][\w$]*)
-  | (?P<number>(?:\d+(?:\.(?!\.)\d*)?|\.\d+)(?:[eE][+-]?\d+)?)
-  | (?P<sign>:=|::|\.\.|<<|>>|=>|<=|>=|<>|!=|.)
-    """,
-    re.VERBOSE | re.DOTALL,
-)
+_UNTERMINATED: Final = {
+    "comment": "/* comment",
+    "string": "quoted string",
+    "quoted": "quoted identifier",
+    "dollars": "dollar-quoted string",
+}
 
 
 class Token(NamedTuple):
@@ -50,48 +41,20 @@ class Token(NamedTuple):
         return self.kind in ("word", "quoted")
 
 
-def _end_of_comment(text: str, start: int) -> int:
-    depth, at = 1, start + 2
-    while depth:
-        yield_point()
-        match = re.compile(r"/\*|\*/").search(text, at)
-        if match is None:
-            raise QueryError("unterminated /* comment", "42601")
-        depth += 1 if match[0] == "/*" else -1
-        at = match.end()
-    return at
-
-
 def scan(text: str) -> list[Token]:
     """The tokens of a body, the last one of kind `end`. Raises: 42601."""
     tokens: list[Token] = []
-    at = 0
-    while at < len(text):
-        yield_point()
-        match = _TOKEN.match(text, at)
-        assert match is not None, "any character is a sign"
-        kind, end = match.lastgroup or "", match.end()
-        if kind == "tag":
-            kind = "dollar"
-        if kind == "comment":
-            at = _end_of_comment(text, at)
-            continue
-        value = match[0]
-        if kind == "dollar":
-            close = text.find(value, end)
-            if close < 0:
-                raise QueryError("unterminated dollar-quoted string", "42601")
-            kind, end = "string", close + len(value)
-        elif kind == "escaped":
-            kind = "string"
-        elif kind == "word":
-            value = value.lower()
+    for kind, start, end, is_closed in lexemes(text):
+        value = text[start:end]
+        if not is_closed:
+            raise QueryError(f"unterminated {_UNTERMINATED[kind]}", "42601")
+        if kind == "word":
+            value = ascii_lower(value)
         elif kind == "quoted":
             value = value[1:-1].replace('""', '"')
-        elif value in ("'", '"'):
-            raise QueryError(f"unterminated quoted {'string' if value == chr(39) else 'identifier'}", "42601")
-        if kind != "space":
-            tokens.append(Token(kind, value if kind != "string" else text[at:end], at, end))
-        at = end
+            if not value:
+                raise QueryError('zero-length delimited identifier at or near """"', "42601")
+        if kind != "comment":
+            tokens.append(Token("string" if kind == "dollars" else kind, value, start, end))
     tokens.append(Token("end", "", len(text), len(text)))
     return tokens

@@ -13,6 +13,7 @@ from shardforge.sql.catalog.relations import Activity
 from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.replication.slots import Sending
 from shardforge.sql.functions.system.system_columns import transaction_number
+from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.telemetry.counters import Sample
@@ -20,13 +21,16 @@ from shardforge.telemetry.counters import Sample
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""
 
+_SUBSCRIPTION: Final = re.compile("subscription", re.IGNORECASE)
 _SOURCE: Final = re.compile(r"\b(?:create|alter)\s+subscription\b.*?\bconnection\b", re.IGNORECASE | re.DOTALL)
 
 
 def _without_source(query: str) -> str:
     """The connection string of a subscription may have a password."""
-    found = _SOURCE.search(query)
-    return query if found is None else query[: found.end()] + " ..."
+    if _SUBSCRIPTION.search(query) is None:
+        return query
+    found = _SOURCE.search(query) or _SOURCE.search(without_comments(query))
+    return query if found is None else found.string[: found.end()] + " ..."
 
 
 class Doing(NamedTuple):

@@ -1,0 +1,128 @@
+"""The words, constants and comments of a text, as PostgreSQL's scanner divides it. PURE.
+
+Whoever looks at SQL without the parser finds them here, so that all agree on where a comment or a string ends.
+Any text is taken, also one that is no SQL. Source: PostgreSQL 15, chapter 4.1 (lexical structure).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from shardforge.encoding.letters import ascii_lower
+from shardforge.scheduler.yielding import yield_point
+
+_LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
+_LINE_COMMENT: Final = r"--[^\n\r]*+"
+_GOES_ON: Final = rf"'(?>(?:[ \t\f\v]|{_LINE_COMMENT})*)[\n\r](?>(?:[ \t\n\r\f\v]|{_LINE_COMMENT})*)'"
+"""What stands between two parts of a string. It has a line break, and no comment of the form `/* */`."""
+_PLAIN: Final = rf"'(?>(?:[^']++|''|{_GOES_ON})*)"
+_ESCAPED: Final = rf"'(?>(?:[^'\\]++|\\.?|''|{_GOES_ON})*)"
+
+
+def _pattern(unmarked_string: str) -> re.Pattern[str]:
+    return re.compile(
+        rf"""[ \t\n\r\f\v]*+ (?:
+            (?P<comment> {_LINE_COMMENT} | /\* )
+          | (?P<string> [eE]{_ESCAPED} | (?:[bBxX]|[uU]&){_PLAIN} | [nN]?{unmarked_string} )
+          | (?P<quoted> "(?>(?:[^"]++|"")*) )
+          | (?P<dollars> \$(?:[{_LETTER}][{_LETTER}0-9]*+)?\$ )
+          | (?P<parameter> \$[0-9]++ )
+          | (?P<word> [{_LETTER}][{_LETTER}0-9$]*+ )
+          | (?P<number> (?:[0-9][0-9_]*+(?:\.(?!\.)[0-9_]*+)?|\.[0-9][0-9_]*+) (?:[eE][+-][0-9])? [A-Za-z0-9_]*+ )
+          | (?P<sign> := | :: | \.\. | << | >> | => | <= | >= | <> | != | . )
+        )""",
+        re.VERBOSE | re.DOTALL,
+    )
+
+
+_STANDARD: Final = _pattern(_PLAIN)
+_WITH_BACKSLASHES: Final = _pattern(_ESCAPED)
+_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+_IN_STRING: Final = re.compile(rf"\\.|''|({_GOES_ON})", re.DOTALL)
+_IN_PLAIN_STRING: Final = re.compile(rf"''|({_GOES_ON})")
+_COMMENT_IN_GAP: Final = re.compile(_LINE_COMMENT)
+
+
+class Lexeme(NamedTuple):
+    """`kind` is comment, string, quoted (a name), dollars (a string between them), parameter, word, number or sign."""
+
+    kind: str
+    start: int
+    end: int
+    is_closed: bool = True
+    """False if the text ends inside it."""
+
+
+def lexemes(text: str, *, backslashes_escape: bool = False) -> Iterator[Lexeme]:
+    """Yield all of a text but its blanks. A string in several parts is one lexeme."""
+    pattern = _WITH_BACKSLASHES if backslashes_escape else _STANDARD
+    at = 0
+    while (found := pattern.match(text, at)) is not None:
+        yield_point()
+        kind = found.lastgroup or ""
+        start, at = found.span(kind)
+        if kind in ("string", "quoted"):
+            at += 1
+        elif kind == "dollars":
+            close = text.find(found[kind], at)
+            at = len(text) + 1 if close < 0 else close + at - start
+        elif kind == "comment" and text[start] == "/":
+            at = _end_of_comment(text, at)
+        yield Lexeme(kind, start, min(at, len(text)), at <= len(text))
+
+
+def _end_of_comment(text: str, at: int) -> int:
+    """The offset behind the comment that is open at `at`. It lies beyond the text if the comment is never closed."""
+    depth = 1
+    for mark in _COMMENT_MARK.finditer(text, at):
+        yield_point()
+        depth += 1 if mark[0] == "/*" else -1
+        if not depth:
+            return mark.end()
+    return len(text) + 1
+
+
+def words(text: str) -> list[str]:
+    """The text of each lexeme that is no comment. Unquoted words are in small letters."""
+    return [
+        ascii_lower(text[start:end]) if kind == "word" else text[start:end]
+        for kind, start, end, _ in lexemes(text)
+        if kind != "comment"
+    ]
+
+
+def without_comments(text: str) -> str:
+    """The text with a blank for each byte of its comments, so that all else keeps its offset in UTF-8.
+
+    A comment that is an error stays: one that is never closed, and a `/* */` between two strings.
+    """
+    if "--" not in text and "/*" not in text:
+        return text
+    pieces: list[str] = []
+    done = 0
+    for start, end in _comments(text):
+        pieces += [text[done:start], " " * len(text[start:end].encode(errors="surrogatepass"))]
+        done = end
+    return "".join([*pieces, text[done:]])
+
+
+def _comments(text: str) -> Iterator[tuple[int, int]]:
+    """The start and the end of each comment that stands for blanks."""
+    waiting: list[tuple[int, int]] = []
+    before = ""
+    for kind, start, end, is_closed in lexemes(text):
+        if kind == "comment":
+            waiting += [(start, end)] if is_closed else []
+            continue
+        if not kind == before == "string":
+            yield from waiting
+        waiting, before = [], kind
+        if kind == "string" and text.find("--", start, end) >= 0:
+            inside = _IN_STRING if text[start] in "eE" else _IN_PLAIN_STRING
+            for gap in inside.finditer(text, text.index("'", start) + 1, end):
+                yield_point()
+                if gap[1]:
+                    yield from (comment.span() for comment in _COMMENT_IN_GAP.finditer(text, *gap.span()))
+    yield from waiting
