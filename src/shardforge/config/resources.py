@@ -9,6 +9,8 @@ from pathlib import Path, PurePosixPath
 
 _CGROUPS = Path("/sys/fs/cgroup")
 _MEMBERSHIP = Path("/proc/self/cgroup")
+_MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
+"""Above `memory.high` the kernel kills nobody, but it slows the process until that stands almost still."""
 
 
 def core_count(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
@@ -25,9 +27,10 @@ def memory_bytes(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> in
     """The machine's memory, or what the process's control groups leave of it: of a container, or a systemd service."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     for group in _groups(membership, cgroups, "memory"):
-        words = _words(group / "memory.max") or _words(group / "memory.limit_in_bytes")
-        if words and words[0].isdigit():  # "max": no limit
-            memory = min(memory, int(words[0]))
+        for name in _MEMORY_LIMITS:
+            words = _words(group / name)
+            if words and words[0].isdigit():  # "max": no limit
+                memory = min(memory, int(words[0]))
     return memory
 
 

@@ -23,6 +23,8 @@ MIB = 1 << 20
     [
         ("0::/\n", {"memory.max": "max"}, 1),
         ("0::/\n", {"memory.max": 3}, 3),
+        ("0::/\n", {"memory.max": 2, "memory.high": 3}, 3),
+        ("0::/a.slice/b.service\n", {"a.slice/memory.high": 4, "a.slice/b.service/memory.high": "max"}, 4),
         ("0::/a.slice/b.service\n", {"a.slice/memory.max": 5, "a.slice/b.service/memory.max": "max"}, 5),
         ("0::/a.slice/b.service\n", {"a.slice/memory.max": 2, "a.slice/b.service/memory.max": 4}, 4),
         ("0::/a.slice/b.service\n", {"a.slice/other.service/memory.max": 4}, 1),
