@@ -85,6 +85,9 @@ class Bench:
     async def sessions_left(self, database: str) -> int:
         return 0
 
+    async def end_sessions(self, database: str) -> None:
+        """There are no others."""
+
     def notice(self, severity: str, sqlstate: str, message: str, *, detail: str = "", hint: str = "") -> None:
         self.notices.append(f"{severity}: {message}" + (f"\n{detail}" if detail else ""))
 

@@ -135,6 +135,10 @@ class ProcessCalls(Caller):
         self._process.check_in_touch()
         return True
 
+    def are_understood(self, method: Method[A, R]) -> bool:
+        """Whether every process knows a method. During an upgrade some may not."""
+        return self._gate.allows(method.since)
+
     # ---- all other processes ---------------------------------------------------------------------
 
     def _others(self) -> list[int]:
@@ -142,7 +146,7 @@ class ProcessCalls(Caller):
 
     async def gather(self, method: Method[A, R], argument: A) -> dict[int, R]:
         """Call them once, and return the results of those that answer; none while some may not know the method."""
-        others = self._others() if self._gate.allows(method.since) else []
+        others = self._others() if self.are_understood(method) else []
         asked = {one: self._tasks.spawn(self.to_process(one, method, argument)) for one in others}
         if asked:
             await asyncio.wait(asked.values())

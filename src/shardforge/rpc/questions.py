@@ -78,6 +78,15 @@ class Question(Generic[S, A, R]):
         if membership is None or process_id in instance.sessions:
             return await self._answer(instance, argument)
         incarnation = next((one for one, node in membership.roster.items() if node == node_of_session(process_id)), 0)
+        return await self.ask_one(instance, incarnation, argument)
+
+    async def ask_one(self, instance: S, incarnation: int, argument: A) -> R | None:
+        """The answer of one process; None if it has gone, does not answer, or may not know the question."""
+        membership = instance.membership
+        if membership is None or incarnation == membership.incarnation:
+            return await self._answer(instance, argument)
+        if not membership.calls.are_understood(self.method):
+            return None
         try:
             answer = await membership.calls.to_process(incarnation, self.method, argument)
         except (NetworkError, ConsensusError):

@@ -33,10 +33,7 @@ def shardforge_db(shardforge_cluster: Cluster) -> Iterator[str]:
         connection.execute(f"CREATE DATABASE {name}".encode())
     yield shardforge_cluster.dsn.replace("dbname=shardforge", f"dbname={name}")
     with psycopg.connect(shardforge_cluster.dsn, autocommit=True) as connection:
-        # A pool would replace the connections that it loses.
-        connection.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false".encode())
-        connection.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s", [name])
-        connection.execute(f"DROP DATABASE {name}".encode())
+        connection.execute(f"DROP DATABASE {name} WITH (FORCE)".encode())
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ transaction.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -206,3 +207,13 @@ def _deadlock(cycle: list[TxnId], victim: TxnId) -> TransactionError:
         ),
         hint="See server log for query details.",
     )
+
+
+def cycle_of(error: DatabaseError) -> list[TxnId]:
+    """The transactions of the deadlock that an error reports, the victim first; none for any other error.
+
+    The error may have come from another process, and then only its text tells them.
+    """
+    if error.sqlstate != "40P01" or not isinstance(error, TransactionError):
+        return []
+    return [TxnId(int(txn)) for txn in re.findall(r"Transaction (\d+) waits", error.detail)]

@@ -51,7 +51,6 @@ from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
-
     from shardforge.sql.catalog.snapshot import StoredRelation
 
 Node = dict[str, Any]

@@ -131,7 +131,7 @@ async def alter_database(ddl: Ddl, node: Node) -> str:
 
 
 async def drop_database(ddl: Ddl, node: Node) -> str:
-    """DROP DATABASE that nobody uses and that holds no relations of its own."""
+    """DROP DATABASE with all that it holds. FORCE ends its sessions first."""
     ddl.forbid_in_block("DROP DATABASE")
     name = node["dbname"]
     database = ddl.catalog.database_named(name)
@@ -146,17 +146,17 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
         raise QueryError("cannot drop a template database", "42809")
     if database.id == POSTGRES_DATABASE:
         raise unsupported('dropping database "postgres"')
-    if options_by_name(node.get("options", []), ("force",)) and await ddl.ctx.sessions_left(name):
-        raise unsupported("FORCE for a database that is in use", hint="End its sessions with pg_terminate_backend.")
+    force = bool(options_by_name(node.get("options", []), ("force",)))
     check_no_slots(ddl.store.current(name).objects)
-    await _take_from_users(ddl, database)
+    await _take_from_users(ddl, database, force=force)
     await ddl.store.catch_up()  # the last sessions may have made temporary tables meanwhile
     inside = ddl.store.current(name)
     for table in inside.tables():
         await ddl.mark_dropped(table)
     changes = [ddl.change(database, gone=True)]
     changes += ddl.store.contents(name)
-    await ddl.apply(changes)
+    with ddl.permitted():  # the owner of a database drops all that is in it, whoever owns that
+        await ddl.apply(changes)
     return "DROP DATABASE"
 
 
@@ -171,12 +171,14 @@ async def rename_database(ddl: Ddl, old: str, new: str) -> None:
     await ddl.put(replace(database, name=new))
 
 
-async def _take_from_users(ddl: Ddl, database: Database) -> None:
+async def _take_from_users(ddl: Ddl, database: Database, *, force: bool = False) -> None:
     """Keep logins out until the transaction ends. Raises: 42501; 55006 if sessions stay; OutdatedError."""
     if ddl.ctx.access is not None:
         ddl.ctx.access.require_owner(database)
     if await ddl.hold(database, TableLockMode.ACCESS_EXCLUSIVE) != database:
         raise OutdatedError
+    if force:
+        await ddl.ctx.end_sessions(database.name)
     users = await ddl.ctx.sessions_left(database.name)
     if users:
         plural = "is 1 other session" if users == 1 else f"are {users} other sessions"

@@ -9,7 +9,6 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.parse import parse
-from shardforge.sql.session.ddl import context as ddl_context
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_prepared, run_script, running_node, session_of
 
@@ -137,14 +136,3 @@ async def test_a_collation_or_a_class_chooses_among_the_indexes_of_on_conflict()
         assert await run(session, insert.format("ANN", "COLLATE blind")) == []
         assert await run(session, insert.format("Ann", 'COLLATE "default" varchar_ops')) == []
         assert (await failure(session, insert.format("ANN", 'COLLATE "default"'))).sqlstate == "23505"
-
-
-async def test_force_is_refused_where_it_would_have_to_end_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ddl_context, "ENDING_SECONDS", 0.0)
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE DATABASE other")
-        user = session_of(node, database="other")
-        assert (await failure(session, "DROP DATABASE other (FORCE)")).sqlstate == "0A000"
-        await user.close()
-        await run(session, "DROP DATABASE other (FORCE)")

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
@@ -132,65 +131,6 @@ def pg_is_other_temp_schema(context: EvalContext, oid: int) -> bool:
     """Whether a schema is the temporary schema of another session."""
     schema = context.catalog.snapshot.schema_by_id(oid)
     return schema is not None and schema.temporary_session not in (0, context.session.process_id)
-
-
-_SIGNAL_BACKEND = 4200
-
-
-def _check_interrupts(session: FunctionHost, other: tuple[str, int] | None, verb: str, what: str) -> None:
-    """Raises: 42501 unless the user may end what another session does, as `Backends.identify` gives it."""
-    access = session.access
-    if other is None or access is None:
-        return
-    role = access.catalog.role_named(other[0])
-    if role is None or role.superuser:
-        raise QueryError(f"must be a superuser to {verb} superuser {what}", "42501")
-    if role.id not in access.roles and _SIGNAL_BACKEND not in access.roles:
-        done = "canceled" if verb == "cancel" else "terminated"
-        raise QueryError(
-            f"must be a member of the role whose {what} is being {done} or member of pg_signal_backend", "42501"
-        )
-
-
-@implements("pg_cancel_backend", context=True)
-def pg_cancel_backend(context: EvalContext, pid: int) -> bool:
-    """Cancel a session's statement."""
-    other = wait_here(context.session.backends.identify(pid))
-    _check_interrupts(context.session, other, "cancel", "query")
-    if pid == context.session.process_id:
-        raise QueryError("canceling statement due to user request", "57014")
-    return bool(other and wait_here(context.session.backends.interrupt(pid, other, terminate=False)))
-
-
-@implements("pg_terminate_backend", context=True)
-def pg_terminate_backend(context: EvalContext, pid: int, timeout_ms: int) -> bool:
-    """End a session; waiting for its end is not offered, so a timeout must be 0."""
-    other = wait_here(context.session.backends.identify(pid))
-    _check_interrupts(context.session, other, "terminate", "process")
-    if timeout_ms != 0:
-        raise QueryError("a timeout for pg_terminate_backend is not supported", "0A000")
-    ended = bool(other and wait_here(context.session.backends.interrupt(pid, other, terminate=True)))
-    if ended and pid == context.session.process_id:  # the statement might never wait again, and would succeed
-        raise QueryError("terminating connection due to administrator command", "57P01")
-    return ended
-
-
-@implements("pg_blocking_pids", context=True)
-def pg_blocking_pids(context: EvalContext, pid: int) -> Array:
-    """The sessions that one waits for."""
-    return Array(wait_here(context.session.backends.blocking(pid)))
-
-
-@implements("pg_safe_snapshot_blocking_pids")
-def pg_safe_snapshot_blocking_pids(pid: int) -> Array:
-    """An empty array, since every snapshot is safe."""
-    return Array(())
-
-
-@implements("pg_isolation_test_session_is_blocked", context=True)
-def pg_isolation_test_session_is_blocked(context: EvalContext, pid: int, others: Array) -> bool:
-    """Whether a session waits for one of others."""
-    return not set(wait_here(context.session.backends.blocking(pid))).isdisjoint(others.elements)
 
 
 @implements("pg_postmaster_start_time", "pg_conf_load_time", context=True)

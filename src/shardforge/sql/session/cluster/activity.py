@@ -25,8 +25,9 @@ _SUBSCRIPTION: Final = re.compile("subscription", re.IGNORECASE)
 _SOURCE: Final = re.compile(r"\b(?:create|alter)\s+subscription\b.*?\bconnection\b", re.IGNORECASE | re.DOTALL)
 
 
-def _without_source(query: str) -> str:
-    """The connection string of a subscription may have a password."""
+def shown_query(session: Process, characters_max: int | None = QUERY_CHARACTERS_MAX) -> str:
+    """A session's statement as others may see it. The connection string of a subscription may have a password."""
+    query = session.query[:characters_max]
     if _SUBSCRIPTION.search(query) is None:
         return query
     found = _SOURCE.search(query) or _SOURCE.search(without_comments(query))
@@ -71,7 +72,7 @@ def _activity(session: Process, txn: int | None, characters_max: int | None) -> 
         client_addr=session.origin.host or None,
         client_port=session.origin.port or None,
         state=session.state,
-        query=_without_source(session.query[:characters_max]),
+        query=shown_query(session, characters_max),
         backend_start=session.started_us - UNIX_EPOCH_TO_2000_US,
         xact_start=began,
         query_start=session.statement_us - UNIX_EPOCH_TO_2000_US,

@@ -5,14 +5,18 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from shardforge.ids import TxnId
+from shardforge.ids import TxnId, incarnation_of
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
+from shardforge.sql.session.cluster.activity import DOING, shown_query
 from shardforge.sql.session.cluster.system_settings import RELOAD
 from shardforge.sql.session.instance import Instance
+from shardforge.versions import ClusterVersion
 
 ENDING_SECONDS: Final = 1.0
 """How long a process waits for sessions to end before it answers that they use a database."""
+AGAIN_SECONDS: Final = 0.1
+"""Between two looks at a session whose process cannot be asked to wait for its end."""
 
 
 class Backends:
@@ -29,6 +33,28 @@ class Backends:
     async def interrupt(self, process_id: int, identity: tuple[str, int], *, terminate: bool) -> bool:
         """Cancel the statement that `identify` has seen, or end its session. False if there is no such session."""
         return bool(await _INTERRUPT.ask_home(self._instance, process_id, (process_id, *identity, terminate)))
+
+    async def has_ended(self, process_id: int, seconds: float) -> bool:
+        """Wait for the end of a session, but no longer than `seconds`. Return whether it has come."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+        while await self.identify(process_id) is not None:
+            if (left := end - loop.time()) <= 0:
+                return False
+            if not await _END.ask_home(self._instance, process_id, (process_id, min(left, ENDING_SECONDS))):
+                await asyncio.sleep(min(left, AGAIN_SECONDS))
+        return True
+
+    async def users_of(self, database: str) -> dict[int, str]:
+        """The user of each session in a database."""
+        found = await DOING.ask_all(self._instance, 0)
+        return {one.pid: one.user for doing in found for one, _ in doing.sessions if one.database == database}
+
+    async def statements_of(self, txns: list[TxnId]) -> list[tuple[int, int, str]]:
+        """Each of these transactions that is still open, with its session and its statement."""
+        homes = dict.fromkeys(map(incarnation_of, txns))
+        answers = await asyncio.gather(*(_STATEMENTS.ask_one(self._instance, home, list(txns)) for home in homes))
+        return [one for found in answers for one in found or ()]
 
     async def blocking(self, process_id: int) -> list[int]:
         """The sessions that one waits for: they hold a lock that it wants, or have asked for it before.
@@ -87,7 +113,24 @@ async def _interrupt(instance: Instance, order: tuple[int, str, int, bool]) -> b
     return instance.interrupt_session(session, terminate)
 
 
+async def _await_end(instance: Instance, question: tuple[int, float]) -> bool:
+    process_id, seconds = question
+    home = next((one for one in (instance, *instance.neighbours()) if process_id in one.sessions), None)
+    if home is not None:
+        await home.session_ended(seconds)
+    return True
+
+
+async def _statements(instance: Instance, txns: list[int]) -> list[tuple[int, int, str]]:
+    owners = instance.transaction_owners()
+    return [(txn, owners[txn], shown_query(instance.sessions[owners[txn]])) for txn in txns if txn in owners]
+
+
 async def _waiter(instance: Instance, process_id: int) -> int:
+    return waiting_transaction(instance, process_id)
+
+
+def waiting_transaction(instance: Instance, process_id: int) -> int:
     """The session's transaction if it may wait for a lock, or else 0."""
     txn, search = instance.transaction_of(process_id), instance.deadlocks
     if txn is None:
@@ -136,4 +179,9 @@ _OWNERS: Final = Question("owners", list[int], dict[int, int], _owners)
 _USAGE: Final = Question("usage", NOTHING, float, _usage)
 _OF_ROLE: Final = Question("of_role", str, int, _of_role)
 _OF_DATABASE: Final = Question("of_database", tuple[str, int, float], int, _of_database)
-QUESTIONS: Final = (_IDENTITY, _INTERRUPT, _WAITER, _BLOCKERS, _SEARCH, _OWNERS, _USAGE, _OF_ROLE, _OF_DATABASE)
+_END: Final = Question("end", tuple[int, float], bool, _await_end, ClusterVersion.V0_5)
+_STATEMENTS: Final = Question("queries", list[int], list[tuple[int, int, str]], _statements, ClusterVersion.V0_5)
+QUESTIONS: Final = (
+    *(_IDENTITY, _INTERRUPT, _END, _WAITER, _BLOCKERS, _SEARCH, _OWNERS, _STATEMENTS),
+    *(_USAGE, _OF_ROLE, _OF_DATABASE),
+)

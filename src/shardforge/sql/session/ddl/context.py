@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Final
@@ -14,6 +15,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.functions.system.other_sessions import check_may_interrupt
 from shardforge.sql.session.ddl.restricted import as_owner
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -141,6 +143,14 @@ class SessionDdl:
     async def sessions_left(self, database: str) -> int:
         """Return how many other sessions use a database, after a short wait for those that are about to end."""
         return await self.session.backends.using(database, self.session.process_id, ENDING_SECONDS)
+
+    async def end_sessions(self, database: str) -> None:
+        """End the sessions that use a database. Raises 42501, and ends none, if the role may not end one of them."""
+        backends = self.session.backends
+        users = await backends.users_of(database)
+        for user in users.values():
+            check_may_interrupt(self.access, user, terminate=True)
+        await asyncio.gather(*(backends.interrupt(pid, (user, 0), terminate=True) for pid, user in users.items()))
 
     @property
     def createrole_self_grant(self) -> str:
