@@ -505,6 +505,13 @@ class MonitoringConfig:
     log_connections: bool = key(
         False, values.flag, "true or false", "Whether each login goes to system.log, with its address.", SYSTEM
     )
+    log_disconnections: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "Whether each connection's end goes to system.log, with its length.",
+        SYSTEM,
+    )
     enable_tracing: bool = key(False, values.flag, "true or false", "Make an OpenTelemetry span of each statement.")
     otlp_endpoint: str = key(
         "",

@@ -179,6 +179,13 @@ def log_login(attempt: Attempt) -> None:
     log.info("connection authorized: %r to %r from %s", user, database, origin.host, extra={"fields": fields})
 
 
+def log_logout(attempt: Attempt, seconds: float) -> None:
+    """Write the end of a connection down, as log_disconnections asks."""
+    origin, user, database = attempt
+    fields = {"client": origin.host, "port": origin.port, "user": user, "database": database, "seconds": seconds}
+    log.info("disconnection: %r from %r after %.3f s", user, database, seconds, extra={"fields": fields})
+
+
 def _require(right: bool, user: str) -> None:
     if not right:
         raise failed(user)

@@ -18,6 +18,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.ports import Clock
 from shardforge.server.authentication import Attempt, Logins, system_user
+from shardforge.server.lock_wait_log import LockWaitLog
 from shardforge.server.redaction import redacted
 from shardforge.server.siblings import Siblings
 from shardforge.server.statement_log import StatementLog
@@ -125,6 +126,7 @@ class Sessions:
         self._served: asyncio.Future[None] | None = None
         """Done when this node next begins to serve; None while nobody waits for that."""
         self._login_key = b""
+        self._lock_waits = LockWaitLog()
         self._siblings = siblings
         if siblings is not None:
             telemetry.on_connections = siblings.note_sessions
@@ -152,6 +154,7 @@ class Sessions:
 
     def _attach(self, instance: Instance) -> None:
         instance.interrupt_session = self.interrupt_session
+        instance.watch_lock_waits = self._lock_waits.watch
         instance.neighbours = lambda: self.instances
 
     @property

@@ -13,6 +13,7 @@ from shardforge.errors import NetworkError
 from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FOR_AN_ADDRESS, PAUSE_SECONDS_MAX, FailedLogins
 from tests.inprocess import MEMORY, running_node
 from tests.pairs import pair
+from tests.peers import until
 
 
 def test_each_failure_doubles_the_pause_of_its_address_and_role():
@@ -117,3 +118,14 @@ async def test_a_client_can_tell_its_node_and_sessions_that_read_the_past_are_se
         assert tuple(row) == ("127.0.0.1", both.port, True)
         ended = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT host%'"
         assert await admin.fetchval(ended) is True
+
+
+async def test_the_end_of_a_connection_is_logged_on_request(caplog):
+    caplog.set_level(logging.INFO)
+    async with pair() as both:
+        admin = await both.connect()
+        assert await admin.fetchval("SHOW log_disconnections") == "off"
+        await admin.execute("CREATE ROLE ann LOGIN")
+        await admin.execute("ALTER SYSTEM SET log_disconnections = on")
+        await (await both.connect(user="ann")).close()
+        await until(lambda: "disconnection: 'ann' from 'shardforge'" in caplog.text)

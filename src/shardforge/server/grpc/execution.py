@@ -34,6 +34,7 @@ from shardforge.server.grpc.values import (
     parameters_of,
     tail_of,
 )
+from shardforge.server.lock_wait_log import log_deadlock
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.session.instance import Instance
@@ -359,9 +360,13 @@ class _Run:
     async def _failed(self, error: DatabaseError) -> DatabaseError:
         session = self._session
         self.failure = error
-        self.failure = error = await followed_by(session.cause_of(error), session.fail)
+        self.failure = error = await followed_by(self._examined(error), session.fail)
         self._log.failed(session, "grpc", error)
         return error
+
+    async def _examined(self, error: DatabaseError) -> DatabaseError:
+        await log_deadlock(self._session.instance, error)
+        return await self._session.cause_of(error)
 
 
 def _no_transaction_control(*, own: bool) -> QueryError:

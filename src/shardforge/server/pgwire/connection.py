@@ -18,7 +18,7 @@ from typing import Final, cast
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.scheduler.cleanup import followed_by
-from shardforge.server.authentication import Attempt, origin_of
+from shardforge.server.authentication import Attempt, log_logout, origin_of
 from shardforge.server.begun import PARK
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.conversation import SLICE_MESSAGES, Conversation
@@ -359,7 +359,11 @@ class Connection(asyncio.Protocol):
             self.transport.close()
         self._registry.discard(self)
         if self.conversation is not None:
-            self.sessions.clients.pop(self.conversation.session, None)
+            session = self.conversation.session
+            self.sessions.clients.pop(session, None)
+            if self.sessions.config.monitoring.log_disconnections:
+                seconds = (self.sessions.clock.wall_us() - session.started_us) / 1e6
+                log_logout(Attempt(session.origin, session.user, session.database), seconds)
         if not self.closed.done():
             self.closed.set_result(None)
 

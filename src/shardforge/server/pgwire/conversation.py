@@ -17,6 +17,7 @@ from shardforge.scheduler import fast_paths, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
+from shardforge.server.lock_wait_log import log_deadlock
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.charsets import from_client
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
@@ -450,7 +451,7 @@ class Conversation:
 
     async def _failed(self, error: DatabaseError) -> None:
         session = self.session
-        await session.fail()
+        await followed_by(log_deadlock(session.instance, error), session.fail)
         await self._extended.end_transaction()
         self._log.failed(session, self.kind, error)
         self.output.send_notices()

@@ -90,6 +90,8 @@ class Instance:
     """When the node started, in microseconds since 1970."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
     """Set by the server: cancel a session's statement, or end the session."""
+    watch_lock_waits: Callable[[Instance, Process], None] = lambda instance, session: None
+    """Set by the server: log the long waits of the statement that a session begins."""
     neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc takes no class here
     """Set by the server: all instances of this process."""
     stale_store: StaleStore | None = None

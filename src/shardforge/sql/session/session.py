@@ -177,6 +177,8 @@ class Session(TransactionControl):
         self.in_script = False
         self.routines.bound = None
         self.state = "active"
+        if self.settings.logs_lock_waits:
+            self.instance.watch_lock_waits(self.instance, self)
         if self.stale is not None:
             self.stale.look(self._transaction)
 

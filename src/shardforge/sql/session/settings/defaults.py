@@ -12,6 +12,7 @@ KEY_NAMES: Final = {
     "max_connections": "sql.max_connections",
     "superuser_reserved_connections": "sql.superuser_reserved_connections",
     "log_connections": "monitoring.log_connections",
+    "log_disconnections": "monitoring.log_disconnections",
     "log_level": "monitoring.log_level",
 }
 """Keys of the configuration, by the names that they have as parameters."""

@@ -85,7 +85,6 @@ DEFAULTS: Final = {
     "log_error_verbosity": "default",
     "log_executor_stats": "off",
     "log_lock_failures": "off",
-    "log_lock_waits": "off",
     "log_min_duration_sample": "-1",
     "log_min_error_statement": "error",
     "log_min_messages": "warning",

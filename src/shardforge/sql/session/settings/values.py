@@ -109,6 +109,7 @@ class Settings:
         slow = current["log_min_duration_statement"]
         self.slow_seconds = math.inf if slow == "-1" else milliseconds(slow) / 1000
         self.logs_statements = current["log_statement"] != "none"
+        self.logs_lock_waits = current["log_lock_waits"] == "on"
         self.backslashes_escape = current["standard_conforming_strings"] == "off"
         self.planner_off = current["shardforge.planner_off"]
         self.fast_paths = current["shardforge.fast_paths_off"] == "off"
