@@ -57,7 +57,8 @@ def _implied(security: SecurityConfig) -> dict[str, Any]:
         found["authentication"] = "scram-sha-256"  # through a proxy on the machine, everybody comes from loopback
     if security.certs:
         folder = Path(security.certs)
-        found |= {key: str(folder / name) for key, name in CERTIFICATE_FILES.items()} | {"tls_required": True}
+        found |= {key: str(folder / name) for key, name in CERTIFICATE_FILES.items()}
+        found["tls_required"] = not security.mixed_tls
     return found
 
 

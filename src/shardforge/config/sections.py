@@ -459,6 +459,13 @@ class SecurityConfig:
         RELOAD,
     )
     tls_required: bool = key(False, values.flag, "true or false", "Refuse connections without TLS.", RELOAD)
+    mixed_tls: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "Whether a node with certificates also works with nodes that have none, while TLS is switched on or off.",
+        RELOAD,
+    )
     cluster_key_file: str = key(
         "",
         values.text,

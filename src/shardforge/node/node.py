@@ -418,7 +418,7 @@ class Node:
 
     def _use_certificates(self, certificates: Certificates) -> None:
         if self.network is not None and self.server is not None:
-            self.network.tls = certificates.peers
+            self.network.use_tls(certificates.peers, mixed=self.live.now.security.mixed_tls)
             self.server.use_tls(certificates.clients)
         if self._monitoring.site is not None:
             self._monitoring.site.renew_tls()

@@ -1,6 +1,6 @@
 """A node reads its configuration and its certificates again, on SIGHUP or pg_reload_conf().
 
-Invariant: it takes all that it has read, or nothing. Connections that are open keep their TLS.
+Invariant: it takes all that it has read, or nothing. Connections that are open keep their certificates.
 """
 
 from __future__ import annotations
@@ -56,6 +56,8 @@ class Reloader:
 
     def check(self) -> None:
         """Log what is wrong with the certificates, or will be soon."""
+        if self.certificates.peers and self._live.now.security.mixed_tls:
+            log.warning("security.mixed_tls is set, so connections with other nodes may lack TLS")
         if problem := self._problem(self.certificates):
             log.error("%s", problem)
             return
@@ -69,8 +71,9 @@ class Reloader:
         try:
             read = self._source()
             certificates = read_certificates(read.security)
-            if bool(certificates.peers) != bool(self.certificates.peers):
-                raise ConfigError("only a restart of all nodes switches TLS between them on or off")
+            may_switch = read.security.mixed_tls or self._live.now.security.mixed_tls
+            if bool(certificates.peers) != bool(self.certificates.peers) and not may_switch:
+                raise ConfigError("TLS between nodes is switched on or off only by way of security.mixed_tls")
             problem = self._problem(certificates)
             if problem and not self._problem(self.certificates):
                 raise ConfigError(problem)

@@ -5,12 +5,15 @@ from __future__ import annotations
 import shutil
 import signal
 import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from shardforge.cli.signing import signed
+from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.commands import command, fetch
 from tests.e2e.servers import ServerProcess, free_port
 from tests.e2e.waiting import until
@@ -89,3 +92,54 @@ def test_a_bad_certificate_is_named_on_both_sides(fresh: ServerProcess, certs: P
         refused = command("start", *own, "--join", fresh.advertised)
         assert (refused.returncode, here in refused.stderr) == (2, True), refused.stderr
         assert there in (fresh.folder / "stderr").read_text()
+
+
+@pytest.mark.slow
+def test_tls_is_switched_on_node_by_node_and_no_client_notices(certs: Path, tmp_path: Path) -> None:
+    cluster, over, written = ClusterProcesses(tmp_path, settings=STEADY), threading.Event(), [0, 0, 0]
+
+    def write(at: int, session: psycopg.Connection) -> None:
+        while not over.wait(0.005):
+            with session.transaction():
+                session.execute("UPDATE counter SET n = n + 1 WHERE id = 1")
+                session.execute("UPDATE counter SET n = n + 1 WHERE id = 2")
+            written[at] += 1
+
+    def reconfigure(number: int, lines: str) -> None:
+        (tmp_path / f"{number}.toml").write_text(f"[security]\n{lines}")
+        log = cluster.nodes[number].data / "logs" / "system.log"
+        reloads = log.read_text().count("were read again")
+        cluster.nodes[number].send(signal.SIGHUP)
+        until(lambda: log.read_text().count("were read again") > reloads)
+        before = list(written)
+        until(lambda: any(w.done() for w in writers) or all(n > m + 5 for n, m in zip(written, before, strict=True)))
+
+    try:
+        for number in (1, 2, 3):
+            (tmp_path / f"{number}.toml").touch()
+            cluster.add("--config", str(tmp_path / f"{number}.toml"))
+        cluster.settle()
+        sessions = [psycopg.connect(node.dsn, autocommit=True) for node in cluster.nodes.values()]
+        sessions[0].execute(
+            "CREATE TABLE counter (id int PRIMARY KEY, n int); INSERT INTO counter VALUES (1, 0), (2, 0)"
+        )
+        with ThreadPoolExecutor(3) as threads:
+            writers = [threads.submit(write, at, session) for at, session in enumerate(sessions)]
+            try:
+                for mixed in ("true", "false"):
+                    for number in cluster.nodes:
+                        reconfigure(number, f'certs = "{certs / "127.0.0.1"}"\nmixed_tls = {mixed}\n')
+            finally:
+                over.set()
+        for writer in writers:
+            writer.result()
+        for node in cluster.nodes.values():
+            with pytest.raises(psycopg.OperationalError, match="TLS"):
+                psycopg.connect(node.dsn, sslmode="disable")
+            assert "demands TLS" in command("cluster", "status", "--host", node.advertised).stderr
+            with psycopg.connect(node.dsn, sslmode="verify-full", sslrootcert=certs / "ca.crt") as session:
+                assert session.execute("SELECT n FROM counter").fetchall() == [(sum(written),)] * 2
+        for session in sessions:
+            session.close()
+    finally:
+        cluster.kill()

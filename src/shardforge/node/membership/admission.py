@@ -72,11 +72,11 @@ class AdmissionService:
 
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
         """Answer a node that asks this one to let it join."""
-        request = replace(unpack(body, JoinRequest), proven=standing is Standing.PROVEN)
+        request = replace(unpack(body, JoinRequest), proven=standing >= Standing.PROVEN)
         if not request.proven and self._security.tls_required and self._security.require_cluster_key:
             raise _key_needed(request)  # the controller's own configuration may not require TLS yet
         admission = await self.admit(request)
-        if request.proven and not self._security.tls_ca:  # it has the secret, which must not travel in the clear
+        if standing is Standing.PROVEN:  # it has the secret, which must not travel in the clear
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
 
@@ -104,7 +104,8 @@ class AdmissionService:
 
     async def _admit(self, request: JoinRequest) -> Admission:
         # With mutual TLS every request has come with a certificate, also through a node of an older version.
-        if not (request.proven or self._security.tls_ca or await self._is_open(None)):
+        is_certified = self._security.tls_ca and not self._security.mixed_tls
+        if not (request.proven or is_certified or await self._is_open(None)):
             raise _key_needed(request)
         if self._keyring.key.required and self._security.require_cluster_key and not request.takes_key:
             raise ConsensusError("the node's version knows no cluster keys", "55000", hint="Install a newer version.")

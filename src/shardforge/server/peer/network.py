@@ -29,7 +29,17 @@ from shardforge.scheduler.waiting import Tasks, cancel_all
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler, unknown
-from shardforge.server.peer.opening import Dialled, Handshake, Standing, answer, authenticated, dial, tune
+from shardforge.server.peer.opening import (
+    Dialled,
+    Handshake,
+    Standing,
+    TlsMismatchError,
+    answer,
+    authenticated,
+    dial,
+    tls_mismatch,
+    tune,
+)
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
 from shardforge.server.tls import PeerContexts
 from shardforge.versions import OLDEST, ClusterVersion
@@ -62,7 +72,9 @@ class PeerNetwork:
         self.claims = Claims(uuid.uuid4().hex)
         self.claims.on_higher = self._disconnect
         self.frames_received = 0
-        self.tls = tls
+        self._tls = tls
+        self._mixed_tls = False
+        self._dialled_in_clear: set[NodeId] = set()
         self.own_problem: Callable[[], str] = lambda: ""
         """Says what is wrong with this node's certificate."""
         self.own_address: Callable[[], str] = lambda: ""
@@ -98,9 +110,29 @@ class PeerNetwork:
         """Prove this key from now on. If it is required, end the connections of nodes that have not proved it."""
         self._key = key
         if key.required:
-            for link in [link for link in self._incoming.values() if link.standing is not Standing.PROVEN]:
-                del self._incoming[link.node]  # a member dials again at once, so it does not count as lost
-                link.transport.abort()
+            for link in [link for link in self._incoming.values() if link.standing < Standing.PROVEN]:
+                self._send_away(link)
+
+    def use_tls(self, tls: PeerContexts | None, *, mixed: bool) -> None:
+        """Use these certificates from now on. Unless TLS is `mixed`, end the connections that lack it."""
+        self._tls, self._mixed_tls = tls, mixed
+        if not self._demands_tls:
+            return
+        for link in [*self._incoming.values(), *self._strangers]:
+            if link.standing is not Standing.CERTIFIED:
+                self._send_away(link)
+        for node in self._dialled_in_clear & self._peers.keys():
+            self._peers[node].drop_link()
+        self._dialled_in_clear.clear()
+
+    @property
+    def _demands_tls(self) -> bool:
+        return self._tls is not None and not self._mixed_tls
+
+    def _send_away(self, link: Incoming) -> None:
+        if self._incoming.get(link.node) is link:
+            del self._incoming[link.node]  # a member dials again at once, so it does not count as lost
+        link.transport.abort()
 
     def _disconnect(self, node: NodeId) -> None:
         """End both connections with a node, because another process has taken over."""
@@ -201,7 +233,7 @@ class PeerNetwork:
         """Answer a method for processes that prove what members have to, whether or not they hold an id."""
 
         async def checked(standing: Standing, body: bytes) -> bytes:
-            if self._key.required and standing is not Standing.PROVEN:
+            if self._key.required and standing < Standing.PROVEN:
                 raise NetworkError(f'"{method}" is only for nodes of the cluster', "42501")
             return await handler(body)
 
@@ -315,6 +347,10 @@ class PeerNetwork:
             handshake.transport.abort()
             raise NetworkError(f"the process at {address} is superseded as node {node}", "08006")
         self._runs[node] = theirs.run
+        if authenticated(handshake.transport):
+            self._dialled_in_clear.discard(node)
+        else:
+            self._dialled_in_clear.add(node)
         if node in self._incoming and self._incoming[node].run != theirs.run:
             self._incoming[node].transport.abort()
         return handshake
@@ -325,11 +361,19 @@ class PeerNetwork:
 
     async def _dialled(self, address: str, node: NodeId, hello: Hello, secret: str) -> Dialled:
         try:
-            return await dial(address, node, hello, None if self.tls is None else self.tls[1], secret)
+            dialled = await dial(address, node, hello, None if self._tls is None else self._tls[1], secret)
+        except TlsMismatchError:
+            if self._tls is None or not self._mixed_tls:
+                raise
+            dialled = await dial(address, node, hello, None, secret)
         except NetworkError as error:
-            if self.tls is not None and error.sqlstate == "08006" and (problem := self.own_problem()):
+            if self._tls is not None and error.sqlstate == "08006" and (problem := self.own_problem()):
                 raise NetworkError(f"{address} cannot accept this node: {problem}", "28000") from error
             raise
+        if self._demands_tls and not authenticated(dialled.handshake.transport):  # a reload has come in between
+            dialled.handshake.transport.abort()
+            raise tls_mismatch(here=True)
+        return dialled
 
     # ---- accepting -------------------------------------------------------------------------------
 
@@ -351,8 +395,8 @@ class PeerNetwork:
 
         address = handshake.transport.get_extra_info("peername")
         try:
-            accepting = None if self.tls is None else self.tls[0]
-            theirs = await answer(handshake, accepting, self.node, self._key.secret, judge)
+            accepting = None if self._tls is None else self._tls[0]
+            theirs = await answer(handshake, accepting, self.node, self._key.secret, judge, mixed=self._mixed_tls)
             handshake.hand_over(making[0])
         except DatabaseError as error:
             self.greetings_failed += 1
@@ -370,6 +414,8 @@ class PeerNetwork:
         codec.check_versions(Hello(self.cluster_id, self.node, lowest), hello)
         if self._closed:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
+        if self._demands_tls and standing is not Standing.CERTIFIED:  # a reload has come in between
+            raise tls_mismatch(here=True)
         if not self.cluster_id and hello.cluster_id:
             raise NetworkError("the node there is about to join", "57P03")
         if hello.cluster_id != self.cluster_id and hello.cluster_id:
@@ -385,7 +431,7 @@ class PeerNetwork:
                 "08P01",
                 hint="Give each node its own node_id, and each its own address.",
             )
-        if hello.cluster_id and self._key.required and standing is not Standing.PROVEN:
+        if hello.cluster_id and self._key.required and standing < Standing.PROVEN:
             raise NetworkError(
                 f"node {hello.node} does not prove the cluster key to node {self.node}",
                 "28000",

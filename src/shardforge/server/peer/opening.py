@@ -42,7 +42,13 @@ class Standing(IntEnum):
     TRUSTED = 1
     """The caller's address is one from which the superuser needs no password."""
     PROVEN = 2
-    """The caller has the cluster key, or a certificate of the cluster."""
+    """The caller has the cluster key. The connection is not encrypted."""
+    CERTIFIED = 3
+    """The caller has a certificate of the cluster, which proves as much."""
+
+
+class TlsMismatchError(NetworkError):
+    """The node that was dialled has refused to speak with TLS, or without it."""
 
 
 class Dialled(NamedTuple):
@@ -186,7 +192,8 @@ async def _ask_for_tls(handshake: Handshake, host: str, tls: ssl.SSLContext | No
     handshake.transport.write(codec.MAGIC + wanted)
     agreed = await handshake.exactly(1)
     if agreed == codec.REFUSED:
-        raise codec.read_refusal(await handshake.frame())
+        refusal = codec.read_refusal(await handshake.frame())
+        raise TlsMismatchError(refusal.message, refusal.sqlstate, hint=refusal.hint)
     if agreed != wanted:
         raise frames.malformed("an answer to the magic")
     if tls is not None:
@@ -215,16 +222,23 @@ async def _introduce(handshake: Handshake, node: int, hello: Hello, secret: str)
 
 
 async def answer(
-    handshake: Handshake, tls: ssl.SSLContext | None, node: int, secret: str, judge: Callable[[Hello, Standing], Hello]
+    handshake: Handshake,
+    tls: ssl.SSLContext | None,
+    node: int,
+    secret: str,
+    judge: Callable[[Hello, Standing], Hello],
+    *,
+    mixed: bool,
 ) -> Hello:
     """The hello of whoever dialled this `node`. `judge` says whom to answer as, or refuses with a DatabaseError.
 
+    With `mixed`, the dialler may do without TLS.
     Raises what went wrong, as DatabaseError; the dialler has been told, and the connection is closing.
     """
     try:
         async with asyncio.timeout(ACCEPT_SECONDS):
             tune(handshake.transport)
-            await _agree_on_tls(handshake, tls)
+            await _agree_on_tls(handshake, tls, mixed=mixed)
             kind, payload = await handshake.frame()
             if kind != frames.HELLO:
                 raise frames.malformed("no hello")
@@ -232,7 +246,8 @@ async def answer(
             if theirs.nonce and secret:
                 proof = await _challenge(handshake, secret, payload, node if theirs.cluster_id else 0)
         try:
-            mine = judge(theirs, Standing.PROVEN if proof or authenticated(handshake.transport) else Standing.UNKNOWN)
+            by_key = Standing.PROVEN if proof else Standing.UNKNOWN
+            mine = judge(theirs, Standing.CERTIFIED if authenticated(handshake.transport) else by_key)
         except DatabaseError as error:
             handshake.transport.write(codec.refusal_frame(error))
             raise
@@ -258,18 +273,25 @@ async def _challenge(handshake: Handshake, secret: str, hello: bytes, node: int)
     return own if hmac.compare_digest(given, expected) else b""
 
 
-async def _agree_on_tls(handshake: Handshake, tls: ssl.SSLContext | None) -> None:
+def tls_mismatch(*, here: bool) -> NetworkError:
+    """The refusal of a connection on which only one side uses TLS: this node, or the other."""
+    with_tls, without = ("this node", "the other") if here else ("the other", "this node")
+    return NetworkError(
+        f"{with_tls} demands TLS between nodes, {without} does not use it",
+        "08P01",
+        hint="Configure the certificates of all nodes alike, or set security.mixed_tls while you change them.",
+    )
+
+
+async def _agree_on_tls(handshake: Handshake, tls: ssl.SSLContext | None, *, mixed: bool) -> None:
     opening = await handshake.exactly(codec.OPENING_BYTES)
     wanted = opening[-1:]
     if opening[:-1] != codec.MAGIC or wanted not in (codec.TLS, codec.CLEAR):
         raise frames.malformed("an opening")
+    if mixed and wanted == codec.CLEAR:
+        tls = None
     if wanted != (codec.CLEAR if tls is None else codec.TLS):
-        with_tls, without = ("this node", "the other") if tls else ("the other", "this node")
-        error = NetworkError(
-            f"{with_tls} demands TLS between nodes, {without} does not use it",
-            "08P01",
-            hint="Configure the certificates of all nodes alike.",
-        )
+        error = tls_mismatch(here=tls is not None)
         handshake.transport.write(codec.REFUSED + codec.refusal_frame(error))
         raise error
     handshake.transport.write(wanted)

@@ -462,6 +462,34 @@ async def test_mutual_tls(loop: str, tmp_path: Path) -> None:
             await intruder.close()
 
 
+async def test_mixed_tls_works_with_both_kinds_and_its_end_leaves_no_clear_connection(loop, tmp_path):
+    contexts = Authority(tmp_path).contexts("node")
+    async with members(1, 2, 3) as everybody:
+        one, two, three = (member.network for member in everybody)
+        standings: dict[int, Standing] = {}
+
+        async def reach_two() -> None:
+            for network in (one, three):
+                network.serve("echo", echo)
+                two.serve("echo", echo)
+                await network.call(TWO, "echo", b"", 5)
+                await two.call(network.node, "echo", b"", 5)
+                standings[network.node] = two._incoming[network.node].standing
+
+        two.use_tls(contexts, mixed=True)
+        three.use_tls(contexts, mixed=False)
+        await reach_two()
+        assert standings == {ONE: Standing.UNKNOWN, THREE: Standing.CERTIFIED}
+        one.use_tls(contexts, mixed=True)
+        two.use_tls(contexts, mixed=False)
+        await until(lambda: not one.connected(TWO))
+        await reach_two()
+        assert standings[ONE] is one._incoming[TWO].standing is Standing.CERTIFIED
+        one.use_tls(None, mixed=False)
+        two._disconnect(ONE)
+        assert "demands TLS" in (await failure_of(two.call(ONE, "echo", b"", 5))).message
+
+
 def _without_certificate(authority: Authority) -> Any:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(authority.path)
