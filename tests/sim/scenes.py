@@ -142,9 +142,9 @@ class Cluster:
 
     # ---- clients ---------------------------------------------------------------------------------
 
-    async def session(self, node: int) -> SceneClient:
+    async def session(self, node: int, **login: str) -> SceneClient:
         driver = self[node].connect()
-        await driver.log_in()
+        await driver.log_in(**login)
         return SceneClient(driver)
 
     def direct(self, node: int) -> Session:

@@ -142,3 +142,20 @@ def test_the_numbers_of_transactions_grow_across_nodes() -> None:
         assert numbers == sorted(set(numbers))
 
     run_scene(scene)
+
+
+def test_force_drops_a_database_whose_sessions_work_or_were_lost_with_their_node() -> None:
+    async def scene(cluster: Cluster) -> None:
+        admin = await cluster.session(1)
+        await admin.run("CREATE DATABASE d")
+        busy, lost = await cluster.session(2, database="d"), await cluster.session(3, database="d")
+        await busy.run("CREATE TABLE t (id int PRIMARY KEY)", "BEGIN", "INSERT INTO t VALUES (1)")
+        await lost.run("BEGIN", "INSERT INTO t VALUES (2)")
+        sleeping = busy.start("SELECT pg_sleep(100)")
+        await cluster.crash(3)
+        assert await admin.outcome("DROP DATABASE d") == "55006"
+        await admin.run("DROP DATABASE d (FORCE)", "CREATE DATABASE d")
+        assert await sleeping == "08006"  # the connection has ended
+        assert await (await cluster.session(2, database="d")).outcome("TABLE t") == "42P01"
+
+    run_scene(scene)
