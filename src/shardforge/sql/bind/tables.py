@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.sql.bind.dispatch import bind_in
+from shardforge.sql.bind.dispatch import bind_in, binds
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
@@ -248,8 +248,14 @@ def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
     sequence = shared.catalog.identity_sequence(table.id, column.id)
     if sequence is None:
         raise shared.error(f'no owned sequence found for column "{column.name}"', "XX000")
-    call = call_function(shared, _NEXTVAL, (Const(int(sequence.id), oids.REGCLASS),))
-    return assign(Scope(shared), column, call, None)
+    scope = Scope(shared)
+    return assign(scope, column, _bind_next_value(scope, {"seqid": int(sequence.id)}), None)
+
+
+@binds("NextValueExpr")
+def _bind_next_value(scope: Scope, node: Node) -> Expression:
+    """The next value of an identity column. It needs no privilege, so it has an argument that SQL cannot give."""
+    return call_function(scope.shared, _NEXTVAL, (Const(node["seqid"], oids.REGCLASS), Const(True, oids.BOOL)))
 
 
 @dataclass(slots=True)

@@ -276,9 +276,13 @@ class Access:
         having = {attnum for attnum in live if need.right in column_rights(found, attnum, self.roles)}
         return need.columns <= having if need.columns else bool(having)
 
+    def has(self, found: Securable, rights: str) -> bool:
+        """Whether the role has one of these rights on the whole object."""
+        return not rights_of(found, self.roles).isdisjoint(rights)
+
     def require(self, found: Securable, right: str) -> None:
         """Raises: 42501 unless the role has one of these rights on the whole object."""
-        if not rights_of(found, self.roles) & set(right):
+        if not self.has(found, right):
             raise denied(found, self._shown(found) if isinstance(found, UserType) else "")
 
     def maintains(self, found: Securable) -> bool:

@@ -260,6 +260,24 @@ class VirtualTable:
 SEQUENCE_COLUMNS: Final = (("last_value", 20), ("log_cnt", 20), ("is_called", 16))
 
 
+def is_of_other_session(context: VirtualContext, sequence: SequenceDescriptor) -> bool:
+    """Whether a sequence is another session's temporary one. Only that session's process knows its position."""
+    return bool(sequence.temporary_session) and context.snapshot.qualified_name(sequence)[0] not in context.search_path
+
+
+def readable_positions(
+    context: VirtualContext, sequences: Sequence[SequenceDescriptor], rights: str
+) -> dict[int, Position]:
+    """The positions, by oid, of those sequences on which the user has one of these rights."""
+    access = context.access
+    readable = [
+        sequence
+        for sequence in sequences
+        if not is_of_other_session(context, sequence) and (access is None or access.has(sequence, rights))
+    ]
+    return dict(zip([sequence.id for sequence in readable], context.sequence_positions(readable), strict=True))
+
+
 def sequence_as_table(sequence: SequenceDescriptor, schema: str) -> VirtualTable:
     """A sequence as a table of one row, for SELECT ... FROM."""
 

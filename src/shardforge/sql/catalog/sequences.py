@@ -83,6 +83,10 @@ class SequenceFunctions:
         self._state = state
         self._user = state.user
 
+    def defined(self, oid: int) -> Sequence:
+        """A sequence as it is defined now. Raises: 42P01."""
+        return defined(self._user, oid)
+
     def nextval(self, oid: int) -> int:
         """The next value. Raises: 2200H when used up."""
         sequence = defined(self._user, oid)
@@ -127,4 +131,3 @@ class SequenceFunctions:
         wait_here(self._user.locked(oid, partial(self._store.set, value=value, called=called)))
         if called:
             state.current[sequence.id] = value
-            state.last = sequence.id

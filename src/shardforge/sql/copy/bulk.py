@@ -378,7 +378,7 @@ async def _begun(session: SessionState, into: Insertion, rows: CopyIn) -> _Load 
 def _numbers(session: SessionState, defaults: Defaults) -> Numbers:
     """The values of the defaults' sequences. Raises: 42501 unless the user may use them."""
     for sequence in defaults.sequences.values():
-        session.catalog_functions().check_use(sequence.id)
+        session.catalog_functions().sequence(sequence.id, "" if sequence.identity else "Uw")
     return Numbers(defaults.sequences, session.instance.catalog.sequences, session.sequences)
 
 

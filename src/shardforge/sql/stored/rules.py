@@ -104,9 +104,10 @@ def _value(catalog: CatalogSnapshot, value: Node | None, relation: Table | View,
     """A value for a column of a relation. None and DEFAULT give its default; a generated column has none yet."""
     if value is not None and "SetToDefault" not in value:
         return typed(catalog, value, column)
-    text = column_default(column, catalog)
     if column.identity and column.default is None:
-        text = f"nextval('{catalog.parts.owned_sequences[relation.id, column.id].id}'::regclass)"
+        sequence = catalog.parts.owned_sequences[relation.id, column.id]
+        return typed(catalog, {"NextValueExpr": {"seqid": int(sequence.id)}}, column)
+    text = column_default(column, catalog)
     return typed(catalog, _NULL if text is None or column.generated is not None else parse_expression(text), column)
 
 

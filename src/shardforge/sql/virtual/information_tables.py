@@ -11,7 +11,7 @@ from typing import Final
 from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.privileges import access_of
-from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.relations import VirtualContext, is_of_other_session
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
@@ -150,9 +150,10 @@ def view_column_usage(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("sequences", INFORMATION)
 def sequences(ctx: VirtualContext) -> Iterator[Record]:
-    """Sequences that are not an identity column's own."""
+    """Sequences that are not an identity column's own, and that the user owns or has a right on."""
+    access = ctx.access
     for s in ctx.snapshot.sequences():
-        if s.identity:
+        if s.identity or is_of_other_session(ctx, s) or not (access is None or access.owns(s) or access.has(s, "Urw")):
             continue
         precision, radix, scale = _PRECISION[s.type_oid]
         yield {

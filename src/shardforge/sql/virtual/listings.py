@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.relations import VirtualContext, is_of_other_session, readable_positions
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.printer import Style, rule_text, view_text
 from shardforge.sql.stored.rules import ruled
@@ -107,9 +107,11 @@ def pg_matviews(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_sequences")
 def pg_sequences(ctx: VirtualContext) -> Iterator[Record]:
-    """Sequences; last_value is NULL until one is given."""
-    sequences = list(ctx.snapshot.sequences())
-    for s, position in zip(sequences, ctx.sequence_positions(sequences), strict=True):
+    """Sequences; last_value is NULL until one is given, and for a role that may neither read nor use the sequence."""
+    sequences = [s for s in ctx.snapshot.sequences() if not is_of_other_session(ctx, s)]
+    positions = readable_positions(ctx, sequences, "Ur")
+    for s in sequences:
+        position = positions.get(s.id)
         yield {
             "schemaname": schema_name(ctx, s.schema_id),
             "sequencename": s.name,
@@ -121,5 +123,5 @@ def pg_sequences(ctx: VirtualContext) -> Iterator[Record]:
             "increment_by": s.increment,
             "cycle": s.cycle,
             "cache_size": s.cache,
-            "last_value": position.last if position.called else None,
+            "last_value": position.last if position is not None and position.called else None,
         }

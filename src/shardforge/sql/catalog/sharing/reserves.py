@@ -42,6 +42,10 @@ def reach(sequence: Sequence, position: codec.Position | None, wanted: int) -> t
     return first, min(wanted, room)
 
 
+def _unused(sequence: Sequence) -> codec.Position:
+    return codec.Position(sequence.start, called=False)
+
+
 def _used_up(sequence: Sequence) -> QueryError:
     which, bound = ("maximum", sequence.maximum) if sequence.increment > 0 else ("minimum", sequence.minimum)
     return QueryError(f'nextval: reached {which} value of sequence "{sequence.name}" ({bound})', "2200H")
@@ -80,6 +84,8 @@ class Reserve:
         self._end: int | None = None
         """The stored position, while values that were allocated before it may be given back."""
         self._ahead = CACHE_AHEAD
+        self._origin: tuple[int, codec.Position] | None = None
+        """The first value of the reservations that follow each other without a gap, and the position before it."""
 
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """The first of the next values, and how many there are, which may be fewer. Raises: 2200H."""
@@ -92,14 +98,17 @@ class Reserve:
         return first, count
 
     async def _reserve(self, sequence: Sequence, wanted: int) -> None:
-        first, count = 0, 0
+        first, count, before = 0, 0, _unused(sequence)
 
         def advance(position: codec.Position | None) -> codec.Position:
-            nonlocal first, count
+            nonlocal first, count, before
+            before = _unused(sequence) if position is None else position
             first, count = reach(sequence, position, wanted)
             return codec.Position(first + (count - 1) * sequence.increment, called=True)
 
         self._end = (await update_position(self._coordinator, sequence.storage_id, advance)).last
+        if first != self.next or not before.called or self._origin is None:
+            self._origin = first, before
         self.next, self.count = first, count
 
     def give_back(self, sequence: Sequence, first: int, count: int) -> None:
@@ -109,15 +118,15 @@ class Reserve:
 
     async def set(self, sequence: Sequence, position: codec.Position) -> None:
         """Let the values go on from a position."""
+        self._origin = None
         self.count, self._end, self._ahead = 0, None, CACHE_AHEAD
         await update_position(self._coordinator, sequence.storage_id, lambda _: position)
 
     async def position(self, sequence: Sequence) -> codec.Position:
         """The position that `SELECT last_value, is_called` shows: values only reserved count as not yet given."""
-        unused = codec.Position(sequence.start, called=False)
         if self.count:
-            return (
-                unused if self.next == sequence.start else codec.Position(self.next - sequence.increment, called=True)
-            )
+            if self._origin is not None and self.next == self._origin[0]:  # all values were given back
+                return self._origin[1]
+            return codec.Position(self.next - sequence.increment, called=True)
         data = await self._coordinator.read_latest(codec.sequence_key(sequence.storage_id))
-        return unused if data is None else codec.decode_position(data)
+        return _unused(sequence) if data is None else codec.decode_position(data)

@@ -198,26 +198,6 @@ _forward(lambda catalog: catalog.col_description, "col_description(oid,integer)"
 _forward(lambda catalog: catalog.shobj_description, "shobj_description(oid,name)")
 _forward(lambda catalog: catalog.describe_object, "pg_describe_object")
 
-# ---------------------------------------------------------------- sequences
-
-
-@implements("nextval_oid", context=True)
-def nextval(context: EvalContext, oid: int) -> int:
-    """The next value of a sequence."""
-    return context.catalog.nextval(oid)
-
-
-@implements("setval_oid", "setval3_oid", context=True)
-def setval(context: EvalContext, oid: int, value: int, called: bool = True) -> int:
-    """Set the position of a sequence."""
-    context.catalog.setval(oid, value, called)
-    return value
-
-
-_forward(lambda catalog: catalog.currval, "currval_oid")
-_forward(lambda catalog: catalog.lastval, "lastval")
-
-
 # ---------------------------------------------------------------- sizes
 
 

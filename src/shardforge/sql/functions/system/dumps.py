@@ -1,4 +1,4 @@
-"""The functions that pg_dump 18 and its dumps call. `ddl.restored_statistics` restores the statistics."""
+"""The functions that the dumps of pg_dump 18 call. `ddl.restored_statistics` restores the statistics."""
 
 from __future__ import annotations
 
@@ -9,17 +9,6 @@ from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
-from shardforge.sql.types.values import Record
-
-
-@implements("pg_get_sequence_data", context=True)
-def sequence_data(context: EvalContext, oid: int) -> Record:
-    """The position of a sequence; NULLs if it is none, or the user may not read it."""
-    sequence, types = context.catalog.snapshot.sequence_by_id(oid), (oids.INT8, oids.BOOL)
-    if sequence is None or not context.catalog.has_privilege("sequence", context.settings.user, oid, None, "SELECT"):
-        return Record((None, None), types)
-    [position] = context.session.virtual_context().sequence_positions([sequence])
-    return Record((position.last, position.called), types)
 
 
 def _restoring(arg_types: tuple[int, ...], *, of_column: bool) -> Callable[..., bool]:

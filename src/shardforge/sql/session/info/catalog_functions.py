@@ -517,18 +517,21 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         assert self._sequences is not None, "a session's catalog has its sequences"
         return self._sequences
 
-    def nextval(self, oid: int) -> int:
-        """The next value. Raises: 2200H."""
-        self._require_sequence(oid, "Uw")
+    def sequence(self, oid: int, rights: str) -> SequenceDescriptor:
+        """A sequence on which the user has one of these rights, if any are named. Raises: 42P01, 42809, 42501."""
+        self._require_sequence(oid, rights)
+        return self._own_sequences.defined(oid)
+
+    def nextval(self, oid: int, for_identity: bool) -> int:
+        """The next value. That of an identity column takes no privilege. Raises: 2200H."""
+        if not for_identity:
+            self._require_sequence(oid, "Uw")
         return self._own_sequences.nextval(oid)
 
-    def check_use(self, oid: int) -> None:
-        """Raises: 42501 unless the user may allocate the sequence's values."""
-        self._require_sequence(oid, "Uw")
-
     def currval(self, oid: int) -> int:
-        """The session's last value. Raises: 55000."""
-        self._require_sequence(oid, "Ur")
+        """The session's last value. Of an identity column it takes no privilege. Raises: 55000."""
+        if not self.sequence(oid, "").identity:
+            self._require_sequence(oid, "Ur")
         return self._own_sequences.currval(oid)
 
     def lastval(self) -> int:
@@ -541,11 +544,11 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         self._own_sequences.setval(oid, value, called)
 
     def _require_sequence(self, oid: int, rights: str) -> None:
-        """Raises: 42501 unless the user has one of the rights. Those of identity columns take none."""
+        """Raises: 42501 unless the user has one of the rights."""
         found = self.snapshot.relation_by_id(oid)
         if found is not None and not isinstance(found, SequenceDescriptor):
             raise QueryError(f'"{found.name}" is not a sequence', "42809")
-        if self.access is not None and found is not None and not found.identity:
+        if self.access is not None and found is not None and rights:
             self.access.require(found, rights)
 
     # ---- privileges ------------------------------------------------------------------------------
