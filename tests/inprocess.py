@@ -91,9 +91,10 @@ async def run_text(session: Session, sql: str) -> tuple[list[list[str | None]], 
         outcome = await preemptible(session.run(prepared))
         rows, _ = await preemptible(session.fetch_all(outcome))
         await session.finish_implicit()
-    except DatabaseError:
+    except DatabaseError as error:
+        cause = await session.cause_of(error)
         await session.fail()
-        raise
+        raise cause from None
     columns = outcome.columns or ()
     outputs = [output_function(column.type, session.settings) for column in columns]
     text = [[None if v is None else out(v) for v, out in zip(row, outputs, strict=True)] for row in rows]

@@ -90,6 +90,8 @@ class DatabaseError(Exception):
         self.column = column
         self.datatype = datatype
         self.constraint = constraint
+        self.has_call_stack = False
+        """Whether `context` already names the routines that were running."""
 
     @property
     def reaction(self) -> Reaction:

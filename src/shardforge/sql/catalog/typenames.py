@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final
 
 from shardforge.encoding.storedtypes import ENUM_OIDS, RANGE_OIDS, RECORD_OIDS, ROW_OIDS, element_of
-from shardforge.errors import QueryError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import (
@@ -153,6 +153,14 @@ def visible_types(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
     if STORED_ENUM in text:  # the pattern is tried at every character
         text = _CONSTANT.sub(constant, text)
     return _ROUTINE.sub(called, _NAMED.sub(named, _NEWER.sub(newer, text)))
+
+
+def declared_name(oid: int, typmod: int | None, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
+    """A type or a domain as messages name it."""
+    if oid not in DOMAIN_OIDS:
+        return visible_types(format_type(oid, typmod), catalog, search_path)
+    is_array = oid % 2  # the array over a domain has the next oid
+    return visible_types(f"{STORED_DOMAIN}{oid - is_array}{'[]' * is_array}", catalog, search_path)
 
 
 def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:
@@ -298,7 +306,17 @@ def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterat
     try:
         yield
     except QueryError as error:
-        error.message = visible_types(error.message, catalog, search_path)
-        error.detail = visible_types(error.detail, catalog, search_path)
-        error.hint = visible_types(error.hint, catalog, search_path)
+        name_types(error, catalog, search_path)
         raise
+
+
+def has_stored_types(error: DatabaseError) -> bool:
+    """Whether an error of a running statement needs `name_types`. Errors of other classes quote values."""
+    return error.sqlstate.startswith(("42", "0A")) and _NAMED.search(error.message + error.detail) is not None
+
+
+def name_types(error: DatabaseError, catalog: CatalogSnapshot, search_path: Sequence[str]) -> None:
+    """Replace the stored spellings in an error by the names that people know."""
+    error.message = visible_types(error.message, catalog, search_path)
+    error.detail = visible_types(error.detail, catalog, search_path)
+    error.hint = visible_types(error.hint, catalog, search_path)

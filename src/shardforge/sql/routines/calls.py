@@ -25,6 +25,7 @@ from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, RoutineIndex, outputs
 from shardforge.sql.catalog.trigger_functions import function_for
+from shardforge.sql.catalog.typenames import has_stored_types, name_types
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.spilling.held_rows import HeldRows, mapped
@@ -53,7 +54,7 @@ from shardforge.txn.read_views import BodyView
 DEPTH_MAX: Final = 1000
 """Calls inside calls."""
 CONTEXT_MAX: Final = 10_000
-"""Characters of an error's context."""
+"""A call stack names no further bodies after this many characters."""
 BODIES_MAX: Final = 500
 MakeCursor = Callable[[str, Any, bool, Any], Any]
 
@@ -116,12 +117,23 @@ class Routines:
 
     def call_stack(self) -> str:
         """Where each running body stands, innermost first, as PG_CONTEXT shows it."""
-        lines = []
+        places, length = [], 0
         for frame in reversed(self._frames):
-            if frame.statement and frame.body.language == "plpgsql":
-                lines.append(f'SQL statement "{frame.statement}"')
-            lines.append(where(frame))
-        return "\n".join(lines)
+            places.append(where(frame))
+            length += len(places[-1])
+            if length > CONTEXT_MAX:
+                break
+        return "\n".join(places)
+
+    def locate(self, error: DatabaseError) -> None:
+        """Add the call stack to an error. The first call counts, so an error that is raised again keeps its origin."""
+        if error.has_call_stack:
+            return
+        error.has_call_stack = True
+        error.position = 0  # it is not a place in the client's text
+        error.context = f"{error.context}\n{self.call_stack()}".strip()
+        if has_stored_types(error):
+            name_types(error, self._host.catalog, self._host.search_path)
 
     def portal_name(self) -> str:
         """A name for a cursor that was given none."""
@@ -147,8 +159,8 @@ class Routines:
         self._bodies.put(key, body)
         return body
 
-    def _body(self, routine: Routine, use: Use, kind: str = "function") -> Compiled:
-        return self._kept(routine, use, lambda environment: _compiled_for(routine, use, kind, environment))
+    def _body(self, routine: Routine, use: Use) -> Compiled:
+        return self._kept(routine, use, lambda environment: _compiled_for(routine, use, environment))
 
     def _routine(self, oid: int) -> Routine:
         known = None if self.bound is None else self.bound.get(oid)
@@ -232,8 +244,7 @@ class Routines:
         except RecursionError:
             raise too_deep() from None
         except DatabaseError as error:
-            if len(error.context) < CONTEXT_MAX:
-                error.context = f"{error.context}\n{where(frame)}".strip()
+            self.locate(error)
             raise
         finally:
             self._frames.pop()
@@ -263,6 +274,7 @@ class Routines:
         if body.outputs:
             return output_row(frame)
         if not isinstance(signal, Returned):
+            frame.line = 0
             raise QueryError("control reached end of function without RETURN", "2F005")
         return _as_result(frame, signal.value, signal.type)
 
@@ -344,7 +356,7 @@ class Routines:
             given = Given(context.eval, params)
             values.append(function((), given))
             types.append(argument.type)
-        body = self._body(routine, Use(routine.id, tuple(types), routine.result_type), "procedure")
+        body = self._body(routine, Use(routine.id, tuple(types), routine.result_type))
         frame = Frame(body, self._host, context.eval, tuple(values))
         frame.atomic = atomic or bool(routine.settings) or routine.security_definer
         run = partial(self.run, frame)
@@ -359,7 +371,11 @@ class Routines:
         """CALL in a body: OUT parameters go into the variables that are given for them."""
         node = checked(parse(fragment.text)[0]).node["CallStmt"]["funccall"]
         procedure = self.procedure(node, frame.types, fragment.text, meaning_of(frame, fragment))
-        row = await self.call_procedure(procedure, tuple(frame.values), atomic=frame.atomic or frame.parts > 0)
+        frame.query = fragment
+        try:
+            row = await self.call_procedure(procedure, tuple(frame.values), atomic=frame.atomic or frame.parts > 0)
+        finally:
+            frame.query = None
         results = iter(row)
         for place, parameter in enumerate(procedure.routine.parameters):
             if parameter.mode not in OUTPUT_MODES:
@@ -384,16 +400,19 @@ class Routines:
 
     async def do(self, source: str) -> None:
         """Run an anonymous block in PL/pgSQL."""
-        body = Compiled("function inline_code_block", "plpgsql", [], oids.VOID, returns_set=False)
+        body = Compiled("inline_code_block", "plpgsql", [], oids.VOID, returns_set=False)
         read(body, source, Names(), Types(self.environment(), body.variables), self._host.settings)
         check_returns(body)
         frame = Frame(body, self._host, self._host.context().eval, ())
         frame.atomic = self._host.in_block
+        if self._frames:
+            outer = self._frames[-1]
+            frame.atomic = outer.atomic or outer.parts > 0 or outer.query is None or not outer.query.is_do
         await self.run(frame)
 
 
-def _compiled_for(routine: Routine, use: Use, kind: str, environment: BindEnvironment) -> Compiled:
-    body = compiled(routine, use.arg_types, use.result_type, environment, kind=kind)
+def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
+    body = compiled(routine, use.arg_types, use.result_type, environment)
     body.collation = use.collation
     if body.language == "sql":
         body.fields = use.columns or body.fields

@@ -22,6 +22,7 @@ from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.typenames import declared_name, routine_name
 from shardforge.sql.parse import parse, parse_type_name
 from shardforge.sql.parse.lexemes import words
 from shardforge.sql.routines.frame import Compiled
@@ -34,15 +35,20 @@ from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable, row_fields
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import format_type
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
 
-def signature_text(routine: Routine) -> str:
-    """The routine as errors name it: name(types)."""
-    types = ", ".join(format_type(p.type_oid) for p in routine.parameters if p.mode in INPUT_MODES)
-    return f"{routine.name}({types})"
+def name_in_contexts(routine: Routine, environment: BindEnvironment) -> str:
+    """The routine as the contexts of errors name it. Like PostgreSQL, only a body in SQL goes without its types."""
+    if routine.language == "sql":
+        return f'"{routine.name}"'
+    catalog, path = environment.catalog, environment.search_path
+    types = ",".join(
+        declared_name(p.declared, None, catalog, path) for p in routine.parameters if p.mode in INPUT_MODES
+    )
+    is_stored = catalog.routines.get(routine.id) is not None
+    return f"{routine_name(routine, catalog, path) if is_stored else routine.name}({types})"
 
 
 class Types:
@@ -131,9 +137,7 @@ def _result(
     return result, row_fields(catalog, result) or ()
 
 
-def compiled(
-    routine: Routine, arg_types: Sequence[int], result: int, environment: BindEnvironment, *, kind: str = "function"
-) -> Compiled:
+def compiled(routine: Routine, arg_types: Sequence[int], result: int, environment: BindEnvironment) -> Compiled:
     """The routine for arguments of these types. Raises: 42601 and its kin."""
     if routine.language in OF_SYMBOLS:
         routine = replace(routine, language="sql", source=call_of(routine))
@@ -141,7 +145,7 @@ def compiled(
     variables, outputs = _declare(routine.parameters, arg_types, names)
     result, fields = _result(routine, result, variables, outputs, environment.catalog)
     body = Compiled(
-        f"{kind} {signature_text(routine)}",
+        name_in_contexts(routine, environment),
         routine.language,
         variables,
         result,
@@ -180,7 +184,8 @@ def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: B
     except DatabaseError as error:
         line = 1 if parser is None else parser.line
         error.position = 0
-        error.context = f"compilation of PL/pgSQL {body.name} near line {line}"
+        name = body.name if body.routine is None else body.routine.name
+        error.context = f'compilation of PL/pgSQL function "{name}" near line {line}'
         raise
     body.fragments, body.returns, body.preferred = parser.fragments, parser.returns, parser.preferred
     body.shadowing, body.program = parser.shadowing, Program()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from shardforge.errors import QueryError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.sql.bind import BindEnvironment, bind_value
 from shardforge.sql.bind.dml.current_of import with_keys
@@ -151,7 +151,8 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
         if frame.ready and not plan.is_pure:
             frame.check_ready()
         return value, plan.type
-    found = await _run(frame, fragment, plan, 2)
+    found = await _run(frame, fragment, plan.prepared, tuple(frame.values), 2)
+    frame.count = found.count  # as in PostgreSQL, an expression with a query sets ROW_COUNT
     frame.check_ready()
     if len(found.columns) != 1:
         raise QueryError(f"query returned {len(found.columns)} columns", "42601")
@@ -179,7 +180,7 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
             plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_part)
             plan.dependencies.complete = False  # the user's rights have decided whether it reads the keys
         source.plan = plan
-    return await _run(frame, source, plan, most)
+    return await _run(frame, source, plan.prepared, tuple(frame.values), most)
 
 
 def with_places(
@@ -211,17 +212,15 @@ def _single(text: str) -> Statement:
     return checked(statements[0])
 
 
-async def _run(frame: Frame, fragment: Fragment, plan: Query, most: int) -> Rows:
-    frame.statement = fragment.text
+async def _run(frame: Frame, fragment: Fragment, prepared: Any, params: Sequence[Any], most: int) -> Rows:
+    frame.query = fragment
     try:
-        return await collect(frame, plan.prepared, tuple(frame.values), most)
-    except QueryError as error:
-        error.position = 0
-        if fragment.text not in error.context:
-            error.context = f'{error.context}\nSQL statement "{fragment.text}"'.strip()
+        return await collect(frame, prepared, params, most)
+    except DatabaseError as error:
+        frame.host.routines.locate(error)
         raise
     finally:
-        frame.statement = ""
+        frame.query = None
 
 
 async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int = 0) -> Rows:
@@ -295,7 +294,7 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     if tables.relations:
         tables.slots = {f"${place + 1}": place for place in range(len(dynamic.using))}
         variables = Meaning(tables, [Variable("", oid) for oid in types], {})
-    found = Rows((), [], 0)
+    found, fragment = Rows((), [], 0), Fragment(text, tables, dynamic.text.line, is_statement=True)
     statements = parse(text)
     if most == AS_FETCHED and len(statements) > 1:
         raise QueryError("cannot open multi-query plan as cursor", "42P11")
@@ -304,5 +303,5 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
         if next(iter(statement.node)) == "TransactionStmt":
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
         prepared = frame.host.prepare_part(replace(checked(statement), offset=0), types, variables, part="")
-        found = await collect(frame, prepared, values, most)
+        found = await _run(frame, fragment, prepared, values, most)
     return found

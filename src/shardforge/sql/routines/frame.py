@@ -24,7 +24,7 @@ class Compiled:
     """A body, for arguments of certain types. Its fragments are bound later, and have their own dependencies."""
 
     name: str
-    """As errors show it: `function f(integer)`, `inline_code_block`."""
+    """As errors show it: `f(integer)`, `inline_code_block`, or `"f"` for a body in SQL."""
     language: str
     variables: list[Variable]
     result: int
@@ -82,9 +82,9 @@ class Frame:
         "host",
         "line",
         "parts",
+        "query",
         "ready",
         "results",
-        "statement",
         "types",
         "values",
         "word",
@@ -102,10 +102,10 @@ class Frame:
         self._names: object = None
         self.results: HeldRows | None = None
         """The rows of a function in PL/pgSQL that returns a set."""
-        self.errors: list[tuple[DatabaseError, str]] = []
-        """The errors whose handlers are running, innermost last, each with where it arose."""
-        self.statement = ""
-        """The SQL statement that runs, if one does."""
+        self.errors: list[DatabaseError] = []
+        """The errors whose handlers are running, innermost last."""
+        self.query: Fragment | None = None
+        """The SQL that runs as a statement of the session, if some does."""
         self.count = 0
         """ROW_COUNT."""
         self.atomic = True
@@ -113,7 +113,7 @@ class Frame:
         self.parts = 0
         """Blocks with handlers that are open: they cannot outlive a COMMIT."""
         self.line, self.word = 0, ""
-        """The statement that runs, for errors."""
+        """The place of the statement that runs, for errors: its line, and words such as "at RAISE"."""
 
     def check_ready(self) -> None:
         """Forget what is `ready` if the catalog or a setting has changed. It follows whatever may change them."""

@@ -163,7 +163,9 @@ class Parser(Reader):
             raise self.unexpected()
         target = self.assignment_target()
         if target is not None:
-            return syntax.Assign(line, target, self.sql(";"))
+            value = self.sql(";")
+            value.assignment = self.text[token.start : self.before.start].strip()
+            return syntax.Assign(line, target, value)
         parse = self._statements.get(token.text) if token.kind == "word" else None
         if parse is None:
             return self._sql_statement(line)
@@ -377,7 +379,7 @@ class Parser(Reader):
         return syntax.Run(line, Dynamic(text, tuple(using)), into)
 
     def _sql_statement(self, line: int) -> Statement:
-        """Any other statement is SQL's; INTO is taken out of it."""
+        """Any other statement is SQL's; blanks take the place of its INTO."""
         if self.token.kind not in ("word", "quoted") and not self.token.is_sign("("):
             raise self.unexpected()
         first, start = self.token, self.token.start
@@ -392,16 +394,16 @@ class Parser(Reader):
             if self.token.is_word("into") and not self.before.is_word("insert", "merge") and self.at > 0:
                 if into is not None:
                     raise QueryError("INTO specified more than once", "42601")
-                parts.append(self.text[start : self.token.start])
-                self.advance()
+                clause = self.advance().start
                 into = self.into()
+                parts.append(self.text[start:clause].ljust(self.token.start - start))
                 start = self.token.start
                 continue
             self.advance()
         parts.append(self.text_since(start))
         self.expect_sign(";")
-        source = self.fragment(" ".join(parts).strip(BLANKS), line)
-        source.is_statement = True
+        source = self.fragment("".join(parts).strip(BLANKS), line)
+        source.is_statement, source.is_do = True, first.is_word("do")
         return syntax.Run(line, source, into, call=first.is_word("call"))
 
     # ---- diagnostics, cursors, transactions ------------------------------------------------------
@@ -413,10 +415,10 @@ class Parser(Reader):
         self.expect("diagnostics")
         items = []
         while True:
-            target = self.target(self.dotted_name())
+            target = self.scalar_target()
             if not self.accept_sign("="):
                 self.expect_sign(":=")
-            items.append((target, self.diagnostic(self.name(), stacked=stacked)))
+            items.append((target, self.diagnostic(stacked=stacked)))
             if not self.accept_sign(","):
                 break
         self.expect_sign(";")

@@ -5,7 +5,7 @@ An expression is bound when it is first reached, so it is a function of its own.
 and puts it into `Frame.ready`, from where it is called directly:
 
     for values[i] in numbers:
-        frame.line = 3; frame.word = "assignment"; yield_point()
+        frame.line = 3; frame.word = "at assignment"; yield_point()
         if fragment in ready: values[total] = ready[fragment](values, given)
         else: await assign(frame, target, fragment)
 
@@ -26,6 +26,7 @@ from shardforge.sql.routines.assignment import assign
 from shardforge.sql.routines.fragments import truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.statements import Leave, Signal
+from shardforge.sql.routines.wording import words_for
 
 LINES_MAX: Final = 150
 DEPTH_MAX: Final = 12
@@ -87,8 +88,9 @@ class _Writer:
         self._add(f"signal = await frame.body.program.run(frame, {self._name(body)})")
         self._follow_signal()
 
-    def _begin(self, statement: syntax.Statement, word: str) -> None:
-        self._add(f"frame.line = {self._name(statement.line)}; frame.word = {self._name(word)}; {self._yield}")
+    def _begin(self, statement: syntax.Statement) -> None:
+        word = self._name(f"at {words_for(statement)}")
+        self._add(f"frame.line = {self._name(statement.line)}; frame.word = {word}; {self._yield}")
 
     def _statement(self, statement: syntax.Statement) -> None:
         match statement:
@@ -101,10 +103,10 @@ class _Writer:
             case syntax.Loop() | syntax.ForRange() if self._loop is not None:
                 self._apart([statement])
             case syntax.Loop():
-                self._begin(statement, "LOOP")
+                self._begin(statement)
                 self._repeat(statement, f"while {self._truth(statement.condition)}:")
             case syntax.ForRange():
-                self._begin(statement, "FOR with integer loop variable")
+                self._begin(statement)
                 self._add(f"numbers = await {self._name(statements.numbers_of)}(frame, {self._name(statement)})")
                 self._repeat(statement, f"for values[{statement.slot:d}] in numbers:")
                 self._add(f"values[{self._routine.found:d}] = bool(numbers)")
@@ -114,14 +116,14 @@ class _Writer:
                 self._call(statement)
 
     def _call(self, statement: syntax.Statement) -> None:
-        do, word = statements.STATEMENTS[type(statement)]
-        self._begin(statement, word)
+        do = statements.STATEMENTS[type(statement)]
+        self._begin(statement)
         self._add(f"signal = await {self._name(do)}(frame, {self._name(statement)})", "if ready: frame.check_ready()")
         if isinstance(statement, syntax.Block | syntax.ForRows | syntax.Foreach | syntax.Return):
             self._follow_signal()
 
     def _assign(self, statement: syntax.Assign) -> None:
-        self._begin(statement, "assignment")
+        self._begin(statement)
         target, fragment = statement.target, self._name(statement.value)
         variable = self._routine.variables[target.slot]
         general = f"await {self._name(assign)}(frame, {self._name(target)}, {fragment})"
@@ -140,13 +142,13 @@ class _Writer:
         return f"(ready[{name}](values, given) if {name} in ready else await {self._name(truth_of)}(frame, {name}))"
 
     def _if(self, statement: syntax.If) -> None:
-        self._begin(statement, "IF")
+        self._begin(statement)
         rest = self._branches(statement.branches)
         with self._source.block("else:"):
             self._body([replace(statement, branches=rest)] if rest else statement.otherwise)
 
     def _case(self, statement: syntax.Case) -> None:
-        self._begin(statement, "CASE")
+        self._begin(statement)
         if statement.value is not None:
             self._add(f"await {self._name(statements.begin_case)}(frame, {self._name(statement)})")
         rest = self._branches(statement.whens)
@@ -178,7 +180,7 @@ class _Writer:
         self._loop = None
 
     def _exit(self, statement: syntax.Exit) -> None:
-        self._begin(statement, "EXIT")
+        self._begin(statement)
         with self._source.block(f"if {self._truth(statement.condition)}:"):
             if self._loop is not None and statement.label in ("", self._loop.label):
                 self._add("continue" if statement.again else "break")

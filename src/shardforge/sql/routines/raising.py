@@ -26,6 +26,7 @@ _FIELDS: Final = {
     "schema_name": "schema",
     "pg_exception_detail": "detail",
     "pg_exception_hint": "hint",
+    "pg_exception_context": "context",
 }
 
 
@@ -49,9 +50,9 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
     if not statement.level:
         if not frame.errors:
             raise QueryError("RAISE without parameters cannot be used outside an exception handler", "0Z002")
-        raise frame.errors[-1][0]
+        raise frame.errors[-1]
     fields: dict[str, Any] = {}
-    state, message = statement.condition, None
+    state, condition, message = statement.condition, statement.name, None
     if statement.message is not None:
         message = await _message(frame, statement)
     for name, fragment in statement.options:
@@ -63,16 +64,17 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
             raise QueryError(f"RAISE option already specified: {name.upper()}", "42601")
         if name == "errcode":
             state = checked_state(text) if len(text) == 5 and text.upper() == text else states_of(text)[0]
+            condition = text
         elif name == "message":
             message = text
         else:
             fields[name] = text
+    if message is None:
+        message = condition or ("P0001" if statement.level == "exception" else "00000")
     if statement.level == "exception":
-        raise QueryError(message or statement.name or state or "unhandled exception", state or "P0001", **fields)
-    default = "01000" if statement.level == "warning" else "00000"
-    known = {name: fields.get(name, "") for name in ("detail", "hint")}
-    text = message or statement.name or state
-    frame.host.notice(statement.level.upper(), state or default, text, **known, context=where(frame))
+        raise QueryError(message, state or "P0001", **fields)
+    state = state or ("01000" if statement.level == "warning" else "00000")
+    frame.host.notice(statement.level.upper(), state, message, **fields, context=frame.host.routines.call_stack())
     frame.host.channels.speak()  # it may tell how far a long statement is
 
 
@@ -88,8 +90,7 @@ async def do_assert(frame: Frame, statement: syntax.Assert) -> None:
 
 async def do_diagnostics(frame: Frame, statement: syntax.Diagnostics) -> None:
     """GET [STACKED] DIAGNOSTICS."""
-    error, origin = frame.errors[-1] if frame.errors else (None, "")
-    if statement.stacked and error is None:
+    if statement.stacked and not frame.errors:
         raise QueryError("GET STACKED DIAGNOSTICS cannot be used outside an exception handler", "0Z002")
     for target, item in statement.items:
         if item == "row_count":
@@ -98,16 +99,20 @@ async def do_diagnostics(frame: Frame, statement: syntax.Diagnostics) -> None:
             put(frame, target, 0 if frame.body.routine is None else frame.body.routine.id, oids.OID)
         elif item == "pg_context":
             put(frame, target, frame.host.routines.call_stack(), oids.TEXT)
-        elif item == "pg_exception_context":
-            put(frame, target, origin, oids.TEXT)
         else:
-            put(frame, target, getattr(error, _FIELDS[item]), oids.TEXT)
+            put(frame, target, getattr(frame.errors[-1], _FIELDS[item]), oids.TEXT)
 
 
 def where(frame: Frame) -> str:
     """The statement that runs, as the context of an error."""
     if frame.body.language == "sql":
-        return f"SQL {frame.body.name} statement {frame.line}"
+        return f"SQL function {frame.body.name} statement {frame.line}"
     if frame.body.language == "python":
-        return f"Python {frame.body.name}"
-    return f"PL/pgSQL {frame.body.name} line {frame.line} at {frame.word}"
+        return f"Python function {frame.body.name}"
+    place = f"PL/pgSQL function {frame.body.name}" + (f" line {frame.line} {frame.word}" if frame.line else "")
+    query = frame.query
+    if query is None:
+        return place
+    if query.assignment:
+        return f'PL/pgSQL assignment "{query.assignment}"\n{place}'
+    return f'SQL {"statement" if query.is_statement else "expression"} "{query.text}"\n{place}'

@@ -17,6 +17,7 @@ from shardforge.sql.routines.scanner import Token, scan
 from shardforge.sql.routines.syntax import Dynamic, Fragment, Into, Target
 from shardforge.sql.routines.variables import CursorQuery, Names, Variable
 from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
@@ -36,6 +37,7 @@ class TypeOf(Protocol):
 _DIAGNOSTICS: Final = {
     False: ("row_count", "pg_context", "pg_routine_oid"),
     True: (
+        "pg_context",
         "returned_sqlstate",
         "column_name",
         "constraint_name",
@@ -164,13 +166,16 @@ class Reader:
         """The SQLSTATEs of a condition's name."""
         return states_of(name)
 
-    def diagnostic(self, name: str, *, stacked: bool) -> str:
-        """An item of GET DIAGNOSTICS. Raises: 42601."""
+    def diagnostic(self, *, stacked: bool) -> str:
+        """Read an item of GET DIAGNOSTICS. Raises: 42601."""
+        token = self.advance()
+        name = token.text if token.is_name else ""
         if name not in _DIAGNOSTICS[stacked]:
             if name in _DIAGNOSTICS[not stacked]:
                 word = "GET STACKED DIAGNOSTICS" if stacked else "GET CURRENT DIAGNOSTICS"
                 raise QueryError(f"diagnostics item {name.upper()} is not allowed in {word}", "42601")
-            raise QueryError("unrecognized GET DIAGNOSTICS item", "42601")
+            written = self.text[token.start : token.end]
+            raise QueryError(f'unrecognized GET DIAGNOSTICS item at or near "{written}"', "42601")
         return name
 
     # ---- SQL -------------------------------------------------------------------------------------
@@ -232,6 +237,15 @@ class Reader:
         slot, fields = found
         self.check_assignable(slot)
         return Target(slot, tuple(fields))
+
+    def scalar_target(self) -> Target:
+        """Read a target that takes a single value. Raises: 42601."""
+        names = self.dotted_name()
+        target = self.target(names)
+        type_oid = self.variables[target.slot].type
+        if self.token.is_sign("[") or (not target.fields and (type_oid == oids.RECORD or is_row_type(type_oid))):
+            raise QueryError(f'"{".".join(names)}" is not a scalar variable', "42601")
+        return target
 
     def check_assignable(self, slot: int) -> None:
         """22005 for a constant."""

@@ -34,6 +34,7 @@ PART: Final = "\0part"
 """The name of a block's savepoint, which no statement can write."""
 _NOT_OTHERS: Final = ("57014", "P0004")
 """The errors that WHEN OTHERS does not catch: a cancelled statement and a failed assertion."""
+_INITIALIZATION: Final = "during statement block local variable initialization"
 _CHANGES: Final = ("insert", "update", "delete", "merge")
 
 
@@ -69,14 +70,14 @@ async def block(frame: Frame, statement: syntax.Block) -> Signal:
     variables = frame.body.variables
     for slot in statement.declared:
         variable = variables[slot]
-        frame.line = statement.line
         frame.values[slot] = None
         if variable.default is not None:
-            frame.line, frame.word = variable.default.line, "during statement block local variable initialization"
+            frame.line, frame.word = variable.default.line, _INITIALIZATION
             store(frame, slot, *await value_of(frame, variable.default, (variable.type, variable.typmod)))
         elif variable.cursor is not None:
             frame.values[slot] = variable.name
         elif variable.domain:
+            frame.line, frame.word = statement.line, _INITIALIZATION
             store(frame, slot, None, oids.UNKNOWN)
     if statement.handlers:
         signal = await _guarded(frame, statement)
@@ -94,6 +95,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
     try:
         signal, error = await _attempt(frame, statement.body)
         if error is not None:
+            host.routines.locate(error)
             status = host.status
             try:
                 await host.savepoints.rollback_to(PART)
@@ -115,7 +117,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
     error.__traceback__ = None  # it holds all that the block used
     frame.values[statement.state_slot] = error.sqlstate
     frame.values[statement.state_slot + 1] = error.message
-    frame.errors.append((error, f"{error.context}\n{host.routines.call_stack()}".strip()))
+    frame.errors.append(error)
     try:
         return await _run_body(frame, handler.body)
     finally:
@@ -367,13 +369,11 @@ def _set_found(frame: Frame, *, true: bool) -> None:
 
 async def _run(frame: Frame, statement: syntax.Run) -> Signal:
     source, into = statement.source, statement.into
-    frame.word = "PERFORM" if statement.perform else "EXECUTE" if isinstance(source, syntax.Dynamic) else frame.word
     if statement.call:
-        frame.word = "CALL"
         await frame.host.routines.call_within(frame, source)
         return None
-    found = await rows_of(frame, source, ONLY_COUNTED if into is None else rows_for(frame, into))
-    dynamic = isinstance(source, syntax.Dynamic)
+    dynamic = isinstance(source, syntax.Dynamic)  # EXECUTE makes all rows, although INTO takes only the first
+    found = await rows_of(frame, source, ONLY_COUNTED if into is None else 0 if dynamic else rows_for(frame, into))
     changes = isinstance(source, syntax.Fragment) and source.plan.prepared.kind in _CHANGES
     if into is not None:
         try:
@@ -382,7 +382,7 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
             put_into(frame, into, found, changes=changes)
         finally:
             let_go(found.rows)
-        frame.count = min(found.count, 1) if not changes else found.count
+        frame.count = found.count if changes or dynamic else min(found.count, 1)
     else:
         if found.columns and not (dynamic or statement.perform):
             raise QueryError(
@@ -425,19 +425,19 @@ async def _fetch(frame: Frame, statement: syntax.Fetch) -> None:
     _set_found(frame, true=rows.count > 0)
 
 
-STATEMENTS: Final[dict[type, tuple[Do, str]]] = {
-    syntax.Block: (block, "statement block"),
-    syntax.ForRows: (_for_rows, "FOR over SELECT rows"),
-    syntax.Foreach: (_foreach, "FOREACH over array"),
-    syntax.Return: (_return, "RETURN"),
-    syntax.ReturnNext: (_return_next, "RETURN NEXT"),
-    syntax.ReturnQuery: (_return_query, "RETURN QUERY"),
-    syntax.Raise: (do_raise, "RAISE"),
-    syntax.Assert: (do_assert, "ASSERT"),
-    syntax.Run: (_run, "SQL statement"),
-    syntax.Diagnostics: (do_diagnostics, "GET DIAGNOSTICS"),
-    syntax.Open: (cursors.do_open, "OPEN"),
-    syntax.Fetch: (_fetch, "FETCH"),
-    syntax.Close: (cursors.do_close, "CLOSE"),
-    syntax.EndTransaction: (_end_transaction, "COMMIT"),
+STATEMENTS: Final[dict[type, Do]] = {
+    syntax.Block: block,
+    syntax.ForRows: _for_rows,
+    syntax.Foreach: _foreach,
+    syntax.Return: _return,
+    syntax.ReturnNext: _return_next,
+    syntax.ReturnQuery: _return_query,
+    syntax.Raise: do_raise,
+    syntax.Assert: do_assert,
+    syntax.Run: _run,
+    syntax.Diagnostics: do_diagnostics,
+    syntax.Open: cursors.do_open,
+    syntax.Fetch: _fetch,
+    syntax.Close: cursors.do_close,
+    syntax.EndTransaction: _end_transaction,
 }

@@ -20,6 +20,10 @@ class Fragment:
     names: Names
     line: int
     is_statement: bool = False
+    is_do: bool = False
+    """Whether it is a DO, whose block may end the transaction if the body around it may."""
+    assignment: str = ""
+    """The whole assignment whose value it is, for the context of errors."""
     keyed: bool = False
     """Whether the keys of its rows are asked for too: see `bind.dml.current_of`."""
     plan: Any = None

@@ -12,7 +12,7 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger
 from shardforge.sql.execute.dml.triggers import Event
-from shardforge.sql.routines.compilation import Types, read, signature_text
+from shardforge.sql.routines.compilation import Types, name_in_contexts, read
 from shardforge.sql.routines.conversion import as_row
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.syntax import Fragment
@@ -50,7 +50,7 @@ def trigger_body(
         if name:
             names.relations[name] = len(variables), row
         variables.append(Variable(name, oids.RECORD_ARRAY))
-    body = Compiled(f"function {signature_text(routine)}", "plpgsql", variables, oids.TRIGGER, returns_set=False)
+    body = Compiled(name_in_contexts(routine, environment), "plpgsql", variables, oids.TRIGGER, returns_set=False)
     body.routine = routine
     read(body, routine.source, names, Types(environment, variables), environment.settings)
     if trigger is not None and table is not None and trigger.condition is not None:

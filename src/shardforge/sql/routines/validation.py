@@ -111,7 +111,7 @@ def check_fragments(body: Compiled) -> None:
             parse(fragment.text if fragment.is_statement else f"SELECT {fragment.text}")
         except QueryError as error:
             error.position = 0
-            error.context = f"PL/pgSQL {body.name} line {fragment.line}"
+            error.context = f"PL/pgSQL function {body.name} line {fragment.line}"
             raise
 
 

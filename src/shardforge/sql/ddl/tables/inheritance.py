@@ -16,6 +16,7 @@ from shardforge.sql.catalog.descriptors import Check, Column, Table
 from shardforge.sql.catalog.inheritance import Descent, Inheritance
 from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.catalog.typenames import declared_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing
 from shardforge.sql.ddl.tables import table_builder as build
@@ -26,7 +27,6 @@ from shardforge.sql.ddl.tables.definition import (
     check_same_kind,
     has_own_expressions,
 )
-from shardforge.sql.types.registry import format_type
 
 
 @dataclass(slots=True)
@@ -101,7 +101,10 @@ def _type(column: Column | ColumnDefinition) -> tuple[int, int, int]:
 def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefinition, word: str) -> None:
     """Raises: 42804, 42P21."""
     if _type(known) != _type(other):
-        types = [format_type(one.domain or one.type_oid, one.typmod) for one in (known, other)]
+        types = [
+            declared_name(one.domain or one.type_oid, one.typmod, ddl.catalog, ddl.search_path)
+            for one in (known, other)
+        ]
         message = f'{word} "{known.name}" has a type conflict'
         raise QueryError(message, "42804", detail=f"{types[0]} versus {types[1]}")
     if known.collation != other.collation:

@@ -103,7 +103,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     """DECLARE name CURSOR FOR query."""
     name, options = node["portalname"], node.get("options", 0)
     hold = bool(options & CURSOR_HOLD)
-    if not hold and not session.shares_transaction:
+    if not hold and not session.shares_transaction and not session.routines.running:
         raise TransactionError("DECLARE CURSOR can only be used in transaction blocks", "25P01")
     if name in session.cursors:
         raise QueryError(f'cursor "{name}" already exists', "42P03")

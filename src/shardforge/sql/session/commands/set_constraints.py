@@ -19,7 +19,7 @@ from shardforge.sql.session.state import SessionState
 
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """SET CONSTRAINTS { ALL | name, ... } { DEFERRED | IMMEDIATE }; IMMEDIATE checks at once what was deferred."""
-    if not session.shares_transaction:
+    if not session.shares_transaction and not session.routines.running:
         session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
     if not session.in_block:
         session.transaction()  # its end forgets what is set here

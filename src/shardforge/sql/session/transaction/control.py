@@ -17,6 +17,7 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, run_to_end
 from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.catalog.typenames import has_stored_types, name_types
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
 from shardforge.sql.session.resources.advisory import SessionLocks
@@ -195,6 +196,8 @@ class TransactionControl(SessionState):
 
         Call this before `fail`, which lets go of the transaction.
         """
+        if has_stored_types(error):
+            name_types(error, self.catalog, self.search_path)
         return error if self._transaction is None else await self._transaction.cause_of(error)
 
     async def fail(self) -> None:
