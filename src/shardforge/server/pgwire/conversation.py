@@ -467,6 +467,7 @@ class Conversation:
             report_changes(self.output, session.settings, self._connection.transport)
         if session.channels.inbox and session.status == "I":
             self._delivery.send()
+        session.keeps_time = False
         session.state = "idle" if session.status == "I" else "idle in transaction"
         self.statements = 0 if session.status == "I" else 1
         self.output.ready(session.status)
@@ -544,6 +545,7 @@ class Conversation:
     def _begin_statement(self, prepared: Prepared) -> None:
         self.kind, self.began = prepared.kind, perf_counter()
         self.session.begin_statement(prepared.text)
+        self.session.keeps_time = True  # all statements up to the next Sync are one transaction
 
     # ------------------------------------------------------------ both protocols
 

@@ -32,6 +32,7 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.transaction.control import check_failed_block
+from shardforge.sql.types.datetime.moments import may_name_now
 
 PORTALS_MAX: Final = 1000
 STATEMENTS_MAX: Final = 20_000
@@ -56,6 +57,7 @@ class Template:
         "named",
         "portal",
         "prepared",
+        "reads_time",
         "shape",
         "statement",
     )
@@ -80,6 +82,8 @@ class Template:
         self.named = named
         self.prepared = prepared
         self.decoders = decoders
+        self.reads_time = prepared is not None and any(map(may_name_now, prepared.parameter_types))
+        """Whether a parameter may be a word such as 'now'."""
         self.shape = shape
 
     def holds(self, session: Session) -> bool:
@@ -192,6 +196,8 @@ class Extended:
         if prepared is not None:
             if len(values) != len(template.decoders):
                 check_parameter_count(prepared, len(values))
+            if template.reads_time:
+                session.keep_time()
             if values:
                 params = decoded(values, template.decoders)
         portal = self.portals[name] = Portal(prepared, params, template.formats, template.shape)

@@ -411,6 +411,7 @@ async def _end_transaction(frame: Frame, statement: syntax.EndTransaction) -> Si
         await frame.host.commit(midway=True)
     else:
         await frame.host.rollback()
+    frame.host.keep_time()
     for name, value in modes:
         settings.set(name, value, local=True)
     frame.host.context().transaction = frame.host.transaction()

@@ -64,6 +64,9 @@ class Process:
         """Whether the statement is one of several in a text, which share a transaction."""
         self.started_us = self.state_us = now_us
         self.statement_us = self.transaction_us = now_us
+        settings.transaction_us = now_us - UNIX_EPOCH_TO_2000_US
+        self.keeps_time = False
+        """Whether the transaction has its time, although it may not have begun: its statements come one by one."""
         self.numbered_us = self.number = 0
         """The beginning of the last transaction that was asked for its number, and that number."""
         self.lock_owner = LockOwner(process_id)
@@ -77,6 +80,11 @@ class Process:
         self.exported: set[Timestamp] = set()
         """The snapshots that it keeps for others."""
         self._transaction: Transaction | None = None
+
+    def set_transaction_time(self, now_us: int) -> None:
+        """Set the time that `now()` gives, and that input such as 'today' reads."""
+        self.transaction_us = now_us
+        self.settings.transaction_us = now_us - UNIX_EPOCH_TO_2000_US
 
     @property
     def in_block(self) -> bool:

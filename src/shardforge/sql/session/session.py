@@ -165,7 +165,8 @@ class Session(TransactionControl):
         """
         self.statement_us = self.state_us = self.instance.clock.wall_us()
         if self.status == "I" and self._transaction is None:
-            self.transaction_us = self.statement_us
+            if not self.keeps_time:
+                self.set_transaction_time(self.statement_us)
             self.has_lasting_effects = False
             if self.config_changes != self.instance.live.changes and not self.has_implicit_transaction:
                 self.config_changes = self.instance.live.changes

@@ -219,7 +219,7 @@ class SessionState(Process):
             )
         settings, known = self.settings, context.eval
         context.large = self.instance.columnar if settings.columnar else None
-        known.transaction_us = settings.transaction_us = self.transaction_us - UNIX_EPOCH_TO_2000_US
+        known.transaction_us = self.transaction_us - UNIX_EPOCH_TO_2000_US
         known.statement_us = self.statement_us - UNIX_EPOCH_TO_2000_US
         known.catalog = self.catalog_functions(names)
         return context
@@ -306,10 +306,16 @@ class SessionState(Process):
         self.lock_owner.transaction = transaction.id
         return transaction
 
+    def keep_time(self) -> None:
+        """Give the next transaction its time now, unless it has one. Input such as 'now' is about to be read."""
+        if self.status == "I" and self._transaction is None and not self.keeps_time:
+            self.set_transaction_time(self.instance.clock.wall_us())
+            self.keeps_time = True
+
     def begin_block(self) -> None:
         """BEGIN: the block starts; what ran before it in the same implicit transaction joins it."""
-        if self._transaction is None:
-            self.transaction_us = self.statement_us
+        if self._transaction is None and not self.keeps_time:
+            self.set_transaction_time(self.statement_us)
         self.status = "T"
 
     @property

@@ -70,6 +70,13 @@ async def test_rows_have_types(loop: str) -> None:
 
 
 @given_by(check)
+async def test_now_as_a_parameter_is_the_time_of_its_call(_: Node, client: AsyncClient) -> None:
+    for _call in range(2):
+        result = await client.execute("SELECT $1::timestamptz = now(), lower($2::tstzrange) = now()", ["now", "[now,)"])
+        assert result.rows == [(True, True)]
+
+
+@given_by(check)
 async def test_parameters_come_back_as_they_went(_: Node, client: AsyncClient) -> None:
     given = [
         1,

@@ -40,6 +40,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.datetime.moments import DATETIMES, depends_on_now
 from shardforge.sql.types.record import check_count, parse_record
 from shardforge.sql.types.registry import (
     UNNAMED,
@@ -54,8 +55,6 @@ from shardforge.sql.types.registry import (
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 
-_MOMENTS = ("now", "today", "tomorrow", "yesterday")
-_DATETIMES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ})
 REG_TYPES = frozenset(
     {
         oids.REGCLASS,
@@ -102,6 +101,9 @@ def _literal(shared: Shared, const: Const, target: int, typmod: int, location: i
     row = shared.catalog.row_type(target) if is_row_type(target) and shared.catalog is not None else None
     if row is not None:
         return _row_literal(shared, const.value, target, row.columns, location)
+    is_stored = shared.env.names is not None or shared.env.keep_conversions
+    if not is_stored and depends_on_now(target, const.value):
+        return IoCast(Const(const.value, oids.TEXT), target)
     value: Any
     try:
         if target in REG_TYPES:
@@ -131,12 +133,7 @@ def _note_literal(names: NameUses, const: Const, target: int, value: Any) -> Non
 def _read_by_settings(target: int) -> bool:
     """Whether DateStyle, IntervalStyle or the time zone may decide what a text of the type means."""
     inner = element_of(target) or range_of(target) or subtype_of(target)
-    return _read_by_settings(inner) if inner else target in _DATETIMES or target == oids.INTERVAL
-
-
-def depends_on_now(target: int, text: Any) -> bool:
-    """Whether a literal's text may name a moment such as 'today', which each statement must evaluate again."""
-    return target in _DATETIMES and isinstance(text, str) and any(word in text.lower() for word in _MOMENTS)
+    return _read_by_settings(inner) if inner else target in DATETIMES or target == oids.INTERVAL
 
 
 def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], location: int | None = None) -> Call:
@@ -205,9 +202,6 @@ def _coerce_unknown(scope: Scope, expression: Expression, target: int, typmod: i
         site = shared.literals.get(id(expression))
         if site is not None:
             location = site[1]
-        stored = shared.env.names is not None or shared.env.keep_conversions
-        if not stored and depends_on_now(target, expression.value):
-            return IoCast(Const(expression.value, oids.TEXT), target)
         return _literal(shared, expression, target, typmod, location)
     if isinstance(expression, Param):
         kept = shared.env.kept_literals
@@ -251,6 +245,8 @@ def _row_literal(shared: Shared, text: str, target: int, columns: Sequence[Colum
         if isinstance(read, Const):
             value = apply_typmod(column.type_oid, column.typmod, read.value, False)
             read = Const(value, column.type_oid, column.typmod)
+        elif isinstance(read, IoCast) and column.typmod >= 0:
+            read = LengthCoercion(read, column.type_oid, column.typmod, False)
         args.append(read)
     return RowExpr(tuple(args), tuple(column.name for column in columns), target)
 

@@ -13,13 +13,14 @@ from typing import Any, Final, TypeAlias
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.bind.expressions.casts import IMPLICIT, REG_TYPES, depends_on_now
+from shardforge.sql.bind.expressions.casts import IMPLICIT, REG_TYPES
 from shardforge.sql.bind.expressions.coercion import Pathway, array_type_of, common_type, pathway
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Const
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.parse.literal_rows import Members, Number, Value
 from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.moments import depends_on_now
 from shardforge.sql.types.registry import input_function, is_row_type
 from shardforge.sql.types.values import Array
 

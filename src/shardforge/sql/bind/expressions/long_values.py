@@ -23,7 +23,6 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_to_common,
     coerce_to_target,
     common_typmod,
-    depends_on_now,
 )
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Node, Scope
@@ -49,6 +48,7 @@ from shardforge.sql.parse.long_values import Cells, Form, Kind, LongValues
 from shardforge.sql.parse.statements import value_lists
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.datetime.moments import depends_on_now
 from shardforge.sql.types.registry import input_function, is_row_type
 
 T = TypeVar("T")

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.parse import Statement, Value
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.types.datetime.moments import depends_on_now
 from shardforge.sql.types.registry import input_function
 from shardforge.sql.types.values import Array
 

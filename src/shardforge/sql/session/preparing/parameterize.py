@@ -20,7 +20,6 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
-from shardforge.sql.bind.expressions.casts import depends_on_now
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Node, Statement, Value, kinds, literals, parse
@@ -40,6 +39,7 @@ from shardforge.sql.session.preparing.tree_equality import compare, folded
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.moments import depends_on_now
 
 _TYPES: Final[Mapping[str, int | None]] = {
     INT4: oids.INT4,

@@ -147,6 +147,7 @@ class TransactionControl(SessionState):
         self.overlay = None
         self.routines.bound = None
         self.numbered_us = 0
+        self.keeps_time = False
         self.savepoints.clear()
         if self.exported:
             shared_snapshots.end_exports(self)
