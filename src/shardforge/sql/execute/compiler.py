@@ -144,6 +144,7 @@ class Compiler:
                     node.left_keys,
                     node.right_keys,
                     node.condition,
+                    node.left_first,
                 )
             case nodes.NestedLoop():
                 return joins.NestedLoop(
@@ -153,6 +154,7 @@ class Compiler:
                     self.compile(node.right),
                     node.condition,
                     node.lateral,
+                    node.left_first,
                 )
             case nodes.IndexJoin(kind=kind, columns=columns, scan=scan, condition=condition):
                 left = self.compile(node.left)

@@ -230,6 +230,7 @@ class Run:
         "resumes",
         "seen",
         "seen_max",
+        "singly",
         "stops",
         "subqueries",
         "written",
@@ -255,6 +256,8 @@ class Run:
         """The `ReadAhead` of the subquery that is about to run, until its scan takes it."""
         self.stops = False
         """Whether the plan has side effects and rows may be left untaken. Such rows must have none."""
+        self.singly = False
+        """Whether side effects show in the session (`plan.traces`), so that a row goes all its way before the next."""
         self.resumes = False
         """Whether locked rows go out as they are fetched, so that the statement cannot begin again."""
         self._allowance: Allowance | None = None
@@ -286,6 +289,10 @@ class Run:
         reader = self.reader
         assert isinstance(reader, Transaction), "only queries run without a transaction"
         return reader
+
+    def moment(self) -> int:
+        """A number that changes when the statement changes a setting that it reads. What it has kept is stale then."""
+        return self.eval.settings.version if self.singly else 0
 
     async def replanned(self) -> bool:
         """Whether the statement has another plan for its next snapshot, which is allocated now."""

@@ -88,10 +88,11 @@ class Listed(Cursor):
 
 
 class Rationed(Cursor):
-    """The rows of another cursor, never more than the goal at once."""
+    """The rows of another cursor, never more than the goal at once, or `singly`."""
 
-    def __init__(self, source: Cursor) -> None:
+    def __init__(self, source: Cursor, singly: bool = False) -> None:
         self._source = source
+        self._singly = singly
         self._rows: list[Row] = []
         self._at = 0
 
@@ -104,7 +105,7 @@ class Rationed(Cursor):
             self._rows, at = rows, 0
         else:
             yield_point()
-        self._at = min(at + goal, len(self._rows))
+        self._at = min(at + (1 if self._singly else goal), len(self._rows))
         return self._rows[at : self._at]
 
     def put_back(self, count: int) -> None:

@@ -39,7 +39,7 @@ from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators.basic import Change, spooled
 from shardforge.sql.execute.operators.ctes import with_changes
 from shardforge.sql.execute.operators.locking import Choices, Restart
-from shardforge.sql.execute.precautions import precautions_for
+from shardforge.sql.execute.precautions import goes_singly, precautions_for
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import Plan
 from shardforge.sql.plan.nodes import Node
@@ -78,6 +78,7 @@ class Executable:
         self._precautions = precautions_for(plan.root)
         self.has_effects = compiler.has_effects()
         """Whether computing a row has side effects, so that it matters how many rows are taken."""
+        self._singly = goes_singly(plan.root, has_effects=self.has_effects)
         self.short_query: ShortQuery | None = None
         """The fast path of a query for few rows."""
         self.one_row: OneRow | None = None
@@ -224,7 +225,8 @@ class Executable:
     def _new_run(self, context: ExecContext, params: Sequence[Any], planning: Planning | None, wanted: int = 0) -> Run:
         run = Run(context, params)
         run.planning = planning
-        run.stops = self.has_effects and (self._precautions.stops or wanted != 0)
+        run.stops = self._singly or (self.has_effects and (self._precautions.stops or wanted != 0))
+        run.singly = self._singly
         return run
 
     def check(self, params: Sequence[Any] | None) -> None:

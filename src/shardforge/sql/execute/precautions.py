@@ -9,6 +9,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.rows import may_write
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.traces import shows_order, take_turns
 
 
 class Precautions(NamedTuple):
@@ -52,6 +53,20 @@ def precautions_for(root: nodes.Node) -> Precautions:
     resumes = len(lockers) == 1 and not in_with and _below_outputs(root) is lockers[0]
     keeps_with = in_with or (root_changes and any(isinstance(node, nodes.With) for node in found))
     return Precautions(in_with, keeps_with, locks or in_with, hides_own_writes, needs_savepoint, stops, skips, resumes)
+
+
+def goes_singly(root: nodes.Node, *, has_effects: bool) -> bool:
+    """Whether a call can tell how many rows a side effect has come ahead of it. Constraints do not count.
+
+    `has_effects` says whether any operator has some. The values that an UPDATE assigns belong to no operator.
+    """
+    if not isinstance(root, nodes.Modification):
+        return has_effects and shows_order(root)
+    assignments = root.statement.assignments if isinstance(root, nodes.Update) else ()
+    if not has_effects and not walk.is_volatile(assignments):
+        return False
+    values = (root.source, assignments)
+    return shows_order(values) or take_turns(values, root.statement.returning_expressions)
 
 
 def _below_outputs(node: nodes.Node) -> nodes.Node:

@@ -37,10 +37,13 @@ class ReadAhead:
         self._found: list[Cursor | None] = []
         """The pairs for `_rows` from `_start` on; None where the scan is to read by itself."""
         self._ready: Cursor | None = None
+        self._moment: int | None = None
 
     async def prepare(self, rows: list[Row], at: int, run: Run) -> None:
         """The subquery is about to run for `rows[at]`, and then for those behind it. It sets `run.outer` afterwards."""
-        if rows is not self._rows or at >= self._start + len(self._found):
+        if run.singly and self._has_outlasted_settings(run):
+            self._rows, self._found = [], []
+        elif rows is not self._rows or at >= self._start + len(self._found):
             self._rows, self._start, self._found = rows, at, []
             most = min(self.access.first_goal, max(SHARE_MIN, BATCH_ROWS // (len(rows) - at)))
             if most and at + 1 < len(rows):
@@ -48,6 +51,12 @@ class ReadAhead:
                 self._found = await (self._points(some, run) if self.access.single else self._spans(some, most, run))
         self._ready = self._found[at - self._start] if self._found else None
         run.ahead = self
+
+    def _has_outlasted_settings(self, run: Run) -> bool:
+        """Whether the statement has changed a setting since the first row. Keys that are made ahead may be wrong."""
+        if self._moment is None:
+            self._moment = run.moment()
+        return self._moment != run.moment()
 
     def take(self, goal: int) -> Cursor | None:
         """The scan's pairs for the current outer row, if they were read ahead."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import takewhile
-from typing import Final
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
@@ -12,11 +12,13 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import costs, logical, nodes, steps
 from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.sql.plan.column_order import in_order_of_columns
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS, Estimates, function_rows
 from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
 from shardforge.sql.plan.groups import plan_aggregate, plan_distinct, through
+from shardforge.sql.plan.joins.effects import effects_in
 from shardforge.sql.plan.joins.search import plan_join
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_columns, is_pure
@@ -28,10 +30,11 @@ from shardforge.sql.plan.paths.partitions import is_empty
 from shardforge.sql.plan.paths.scans import read_table
 from shardforge.sql.plan.rules import Scope, apply_rules
 from shardforge.sql.plan.rules.inlining import inline_with
-from shardforge.sql.plan.rules.outputs import source_without_outputs
+from shardforge.sql.plan.rules.outputs import merge_without_outputs, source_without_outputs
 from shardforge.sql.plan.rules.subqueries import extract_from_assignments
 from shardforge.sql.plan.sorts import plan_limit, plan_sort
 from shardforge.sql.plan.steps import with_columns
+from shardforge.sql.plan.traces import sees, traces_of
 from shardforge.sql.plan.unions import merged_parts
 
 _RECURSIONS: Final = 10.0
@@ -58,6 +61,7 @@ class Builder:
         self._scope = Scope(statement, self.ids, catalog)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
         """The label, the columns and the rows of each WITH query."""
+        self._acting: dict[int, list[Any]] = {}
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
         """Plans without an order, by their relation's identity: sorts and joins ask for the same part again."""
         self._effort = _EFFORT_MIN
@@ -77,12 +81,15 @@ class Builder:
             known = self._built[id(relation), want.rows] = relation, self._build(relation, want)
         return known[1]
 
+    def _context(self) -> PlanContext:
+        """It is made anew each time, because as an attribute it would make a cycle that keeps the whole tree."""
+        return PlanContext(
+            self._catalog, self.ids, self.estimates, self._paths, self._off, self.build, self._effort <= 0, self._acting
+        )
+
     def _build(self, relation: Relation, want: Want) -> Node:
         self._effort -= 1
-        # It is made anew each time, because as an attribute it would make a cycle that keeps the whole tree.
-        context = PlanContext(
-            self._catalog, self.ids, self.estimates, self._paths, self._off, self.build, self._effort <= 0
-        )
+        context = self._context()
         match relation:
             case tree.Scan():
                 return read_table(context, relation, [], want)
@@ -182,6 +189,8 @@ class Builder:
         steady = {
             c: v for c, v in project.outputs if c in used and not (walk.is_volatile(v) or walk.has(v, LazyColumn))
         }
+        if steady and (traces := traces_of(project)):
+            steady = {c: v for c, v in steady.items() if not sees(v, traces)}
         return steps.projected(self._asked(project.input, want, through(want, steady)), project.outputs)
 
     def _apply(self, below: Node, apply: logical.Apply) -> Node:
@@ -307,6 +316,8 @@ class Builder:
             self._ctes[cte.name] = (cte.label, cte.columns or plan.columns, plan.rows)
             return nodes.CtePlan(cte.name, cte.label, plan, modifies=True)
         plan = with_columns(self.build(cte.query), cte.columns)
+        if effects := effects_in(self._context(), cte.query):
+            self._acting[cte.name] = effects
         self._ctes[cte.name] = (cte.label, cte.columns, max(plan.rows, 1.0))
         return nodes.CtePlan(cte.name, cte.label, plan)
 
@@ -327,10 +338,12 @@ class Builder:
         """The plan of a relation as the binder made it."""
         return self.build(self.rewritten(relation))
 
-    def _prepared(self, bound: tree.Insert | tree.Update | tree.Delete) -> tree.Insert | tree.Update | tree.Delete:
+    def _prepared(
+        self, bound: tree.Insert | tree.Update | tree.Delete, *, of_merge: bool
+    ) -> tree.Insert | tree.Update | tree.Delete:
         """A change after the rules that reach from its source into its other parts."""
         if isinstance(bound, tree.Insert):
-            return bound
+            return in_order_of_columns(bound, self.ids, of_merge=of_merge)
         if "inline_with" not in self._off:
             bound = replace(bound, source=inline_with(bound.source, self._scope.statement))
         source, outputs = source_without_outputs(bound)
@@ -342,23 +355,27 @@ class Builder:
     def change(self, bound: tree.Change) -> Node:
         """The plan of a statement that changes rows."""
         if not isinstance(bound, tree.Merge):
-            return self._modification(bound)
+            return self._modification(bound, of_merge=False)
+        if "inline_with" not in self._off:
+            query = inline_with(bound.merged.query, self._scope.statement)
+            bound = replace(bound, merged=replace(bound.merged, query=query))
+        bound = merge_without_outputs(bound, self.ids)
         merged = self.cte(replace(bound.merged, query=self.rewritten(bound.merged.query)))
         return nodes.Merge(
             columns=tuple(output.column for output in bound.returning or ()),
             rows=merged.plan.rows,
             cost=merged.plan.cost,
             merged=merged,
-            changes=tuple(map(self._modification, bound.changes)),
+            changes=tuple(self._modification(change, of_merge=True) for change in bound.changes),
             key=bound.key,
             which=bound.which,
             places=bound.places,
             changing=() if bound.table.is_view else bound.changing,
         )
 
-    def _modification(self, bound: tree.Insert | tree.Update | tree.Delete) -> nodes.Modification:
+    def _modification(self, bound: tree.Insert | tree.Update | tree.Delete, *, of_merge: bool) -> nodes.Modification:
         columns = tuple(output.column for output in bound.returning or ())
-        bound = self._prepared(bound)
+        bound = self._prepared(bound, of_merge=of_merge)
         source = self.root(bound.source)
         # What follows the source may read the WITH queries above it.
         returning, given = returning_plan(self, bound)

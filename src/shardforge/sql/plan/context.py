@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.costs import Want
@@ -45,3 +45,5 @@ class PlanContext:
     """Plans a part of the statement."""
     hurried: bool
     """Whether planning has taken so long that no part is planned a second time."""
+    acting: Mapping[int, list[Any]]
+    """The side effects of the WITH queries that have some, by their names."""

@@ -30,7 +30,7 @@ class LazyColumn:
     type: int
     typmod: int = -1
     calls: tuple[tree.Call, ...] = ()
-    """The volatile functions that it calls, without arguments. They make the expression around it volatile."""
+    """The volatile functions that it calls or can see, without arguments. They make its expression volatile."""
     repeatable: bool = True
     """Whether nobody can tell if it has run, but by the time and by its errors."""
     shared: bool = False

@@ -282,6 +282,8 @@ class HashJoin(Node):
     left_keys: tuple[Expression, ...]
     right_keys: tuple[Expression, ...]
     condition: Expression | None
+    left_first: bool = False
+    """Whether the right side is read only after the left one has given a row."""
 
 
 @plan_node
@@ -293,6 +295,8 @@ class NestedLoop(Node):
     right: Node
     condition: Expression | None
     lateral: tuple[ColumnId, ...] = ()
+    left_first: bool = False
+    """As for `HashJoin`."""
 
 
 class Hashed(NamedTuple):

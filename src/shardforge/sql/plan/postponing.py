@@ -1,6 +1,7 @@
 """Volatile outputs of a select list are computed behind its ORDER BY, row by row in that order, as PostgreSQL does.
 
 So locks and numbers of a sequence are taken in the order that was asked for, and by no row that a LIMIT leaves out.
+An output that can see what they do to the session goes with them.
 Source: PostgreSQL 15, make_sort_input_target (src/backend/optimizer/plan/planner.c).
 """
 
@@ -11,6 +12,7 @@ from dataclasses import replace
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.logical import columns_of
+from shardforge.sql.plan.traces import sees, traces_of
 
 
 def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[tuple[ColumnId, Expression], ...]] | None:
@@ -22,6 +24,8 @@ def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[tuple[ColumnId, Express
     late = {column: value for column, value in project.outputs if column not in keys and walk.is_volatile(value)}
     if not late:
         return None
+    traces = traces_of(tuple(late.values()))
+    late |= {column: value for column, value in project.outputs if column not in keys and sees(value, traces)}
     early = {column: value for column, value in project.outputs if column not in late}
     inputs = set(columns_of(project.input))
     for node in walk.nodes(tuple(late.values())):

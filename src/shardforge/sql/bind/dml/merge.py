@@ -26,7 +26,6 @@ from shardforge.sql.bind.tree import (
     BoolOp,
     Call,
     Case,
-    Change,
     ColumnId,
     ColumnRef,
     Const,
@@ -66,8 +65,6 @@ def bind_merge(scope: Scope, node: Node) -> Merge:
     clauses = [item["MergeWhenClause"] for item in node["mergeWhenClauses"]]
     _check(scope, clauses)
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
-    if any(entry.cte is not None and isinstance(entry.cte.query, Change) for entry in ctes):
-        raise shared.unsupported("a change in the WITH clause of MERGE")
     sides = _Sides(scope, node, clauses)
     number, which = shared.new_cte(), shared.new_column()
     whens = []

@@ -29,6 +29,7 @@ from shardforge.sql.execute.operators.basic import ValuesScan, spooled
 from shardforge.sql.execute.rows import may_wait, may_write
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.traces import take_turns
 from shardforge.txn.statement_locks import keep_referenced
 
 if TYPE_CHECKING:
@@ -164,11 +165,12 @@ class Insert(TableOperator):
             one.target.id in tables or node.change.within for part in tables.values() for one in part.references
         )
         """Whether a COPY has to end after all its rows: triggers fire, or a row may refer to a later one."""
-        self.may_write = may_write((node.source, statement.defaults))
-        self._keep_apart = not self.may_write and (
-            any(reads_table(node.source, oid) for oid in tables)
-            or any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
+        locks = any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
+        self.may_write = may_write((node.source, statement.defaults)) or (
+            not locks  # such a source may begin again, so it is read whole before any row is written
+            and take_turns((node.source, statement.defaults, statement.conflict), statement.returning_expressions)
         )
+        self._keep_apart = not self.may_write and (locks or any(reads_table(node.source, oid) for oid in tables))
         single = self._source.single if isinstance(self._source, ValuesScan) else None
         features, fast_paths = target.features | present((Feature.ROW_TESTS, tests != NO_TESTS)), compiler.fast_paths
         if single is not None and self._conflict is None and INSERT_ONE.allows(features, fast_paths=fast_paths):

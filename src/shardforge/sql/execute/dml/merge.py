@@ -97,7 +97,8 @@ class Merge(Change):
         seen = KeySet(run.spools)
         for batch in await rows_of(run, self._merged.name):
             some = [row[self._key] for row in batch if row[self._which] in self._changing]
-            if len(seen.fresh(some)) < len(some):
+            untouched = run.written.absent(some) if run.written else some  # by the changes in WITH
+            if len(seen.fresh(untouched)) < len(some):
                 raise QueryError(
                     "MERGE command cannot affect row a second time",
                     "21000",

@@ -41,6 +41,7 @@ from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.traces import take_turns
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
@@ -248,8 +249,11 @@ class Update(TableOperator):
         self._assignments = [
             (writer.position[attnum], compile_expression(value, layout)) for attnum, value in statement.assignments
         ]
-        self._may_wait = may_wait(tuple(value for _, value in statement.assignments))
-        self.may_write = self._may_wait and may_write(tuple(value for _, value in statement.assignments))
+        values = tuple(value for _, value in statement.assignments)
+        self._may_wait = may_wait(values)
+        self._is_watched = take_turns(values, statement.returning_expressions)
+        """Whether RETURNING can tell for how many rows the values have been computed."""
+        self.may_write = self._is_watched or (self._may_wait and may_write(values))
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
         self._returning = (
             None
@@ -283,6 +287,8 @@ class Update(TableOperator):
         found = await self._source.rows(run, in_turn=in_turn)
         if not found:
             return 0, []
+        if self._is_watched:
+            return await self._returned_in_turn(found, run)
         if in_turn:
             count, combined = await self._in_turn(found, run)
         else:
@@ -321,6 +327,15 @@ class Update(TableOperator):
                         combined = run.spools.extended(combined, [new + source])
             await run.changed()
         return count, combined
+
+    async def _returned_in_turn(self, found: Sequence[tuple[bytes, Row]], run: Run) -> tuple[int, Sequence[Row]]:
+        """As `change_rows`, with each row's RETURNING before the next row's values."""
+        assert self._returning is not None, "it watches the values"
+        result: Sequence[Row] = []
+        for one in found:
+            _, combined = await self._in_turn([one], run)
+            result = run.spools.extended(result, await self._returning.rows(combined, run))
+        return len(result), result
 
     def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
         """The row as it was, and with the assigned values in it."""

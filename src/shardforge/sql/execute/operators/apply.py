@@ -2,7 +2,7 @@
 
 A subquery that takes nothing from outside is run once a statement, another one once for each different set of
 values that it takes (remembered up to a bound), or each time if it has side effects. ANY and ALL over equalities of
-keys are looked up in a set.
+keys are looked up in a set, which goes to files if the memory is short.
 
 `Apply` runs the subquery for a whole batch of rows. `LazyApply` runs none: it gives each row a *ticket*, the values
 that the subquery takes, and the subquery runs when an expression hands that ticket in. A ticket is plain data, so it
@@ -28,10 +28,12 @@ from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
-from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.basic import Operator, spooled
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.read_ahead import ReadAhead
 from shardforge.sql.execute.rows import row_function
+from shardforge.sql.execute.spilling.spool import Spool
+from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.types.registry import is_array
@@ -45,7 +47,7 @@ _UNKNOWN = object()
 class Collected:
     """The rows that a subquery's test is applied to; `members` is set when the test is membership."""
 
-    rows: list[Row]
+    rows: Sequence[Row]
     members: Container[Any] | None = None
     with_nulls: Sequence[Row] = ()
     """The different rows that have a NULL: they equal nothing, but may leave the answer unknown."""
@@ -92,6 +94,8 @@ class _Subquery:
         key = [_exactly(row[offset]) for _, offset in self._given]
         for column in self._enclosing:
             key.append(_exactly(run.outer[column]))  # noqa: PERF401 - there are hardly ever any
+        if run.singly and key:
+            key.append(run.moment())
         return tuple(key)
 
     async def result(self, run: Run) -> Any:
@@ -111,9 +115,11 @@ class _Subquery:
             with Account(run) as account:
                 values = frozen(map(operator.itemgetter(0), await self._inner.all_rows(run, account)))
             return _stacked(values) if self._nested else Array(values)
-        rows = await self._inner.all_rows(run)
+        rows = await spooled(self._inner.open(run), run)
         if self._probe is None:
             return Collected(rows)
+        if isinstance(rows, Spool) and rows.on_disk:
+            return _collected_on_disk(rows, run)
         return Collected(rows, key_set(rows), frozen(key_set(row for row in each(rows) if None in row)))
 
     async def _first_rows(self, count: int, run: Run) -> list[Row]:
@@ -140,6 +146,8 @@ class _Subquery:
                 if key in found.members:
                     return use_or
                 rows = found.with_nulls
+            elif len(key) == 1:
+                return None
             return None if any(_may_equal(key, other) for other in each(rows)) else not use_or
         assert self._test is not None, "ANY and ALL have a test"
         return quantified(self._test, row, rows, run, use_or=use_or)
@@ -200,7 +208,7 @@ class _Applied(Cursor):
                 done += 1
                 subquery.correlated.enter(row, run)
                 found = await subquery.result(run)
-                (memory if len(memory) < REMEMBERED_MAX else fresh)[key] = found
+                (memory if _has_room(memory, found, run) else fresh)[key] = found
             elif len(out) % ROWS == ROWS - 1:
                 yield_point()
             out.append((*row, subquery.value(found, row, run)))
@@ -291,7 +299,7 @@ class _Desk:
             found = self.results.get(key, _UNKNOWN)
             if found is _UNKNOWN:
                 found = wait_here(self._result(ticket, run))
-                if self._remembers and len(self.results) < REMEMBERED_MAX:
+                if self._remembers and _has_room(self.results, found, run):
                     self.results[key] = found
             self._last_value = subquery.value(found, ticket, run)
             self._last = ticket
@@ -337,6 +345,27 @@ class _Desk:
             return reached is None or bool(reached(row, run))
         except QueryError:  # the expression raises it, if it gets so far
             return False
+
+
+def _collected_on_disk(rows: Spool, run: Run) -> Collected:
+    """The members of a subquery that is too large for the memory."""
+    members = KeySet(run.spools)
+    with_nulls: Sequence[Row] = []
+    for batch in rows.batches():
+        members.update([row for row in batch if None not in row])
+        with_nulls = run.spools.extended(with_nulls, members.fresh([row for row in batch if None in row]))
+    return Collected(rows, members, with_nulls)
+
+
+def _has_room(results: dict[tuple[Any, ...], Any], found: Any, run: Run) -> bool:
+    """Whether one more result may be remembered, which is counted then. The first one always may."""
+    if len(results) >= REMEMBERED_MAX:
+        return False
+    if type(found) is Collected and results:
+        if run.account.is_full or (isinstance(found.rows, Spool) and found.rows.on_disk):
+            return False
+        run.account.keep(found.rows)
+    return True
 
 
 def _may_equal(one: Row, other: Row) -> bool:

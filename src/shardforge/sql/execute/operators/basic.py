@@ -5,6 +5,7 @@ if each of the source's rows makes one row at most. A source that reads begins w
 
 Where somebody may stop (`Run.stops`), an operator with side effects works on no more rows than its goal (`as_needed`),
 and no operator keeps rows back to fill a batch. So a row that nobody takes has no effect.
+Where other calls can see its effects (`Run.singly`), it works on one row at a time.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class Operator(ABC):
 
     def as_needed(self, source: Cursor, run: Run) -> Cursor:
         """The batches that it works on: no more than the goal, where its work on an untaken row would leave a trace."""
-        return Rationed(source) if run.stops and self.has_effects else source
+        return Rationed(source, run.singly) if run.stops and self.has_effects else source
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Every row, kept on an account (the statement's, when none is given)."""
@@ -332,22 +333,28 @@ class _Materialized(Staged):
         self._kept: list[list[Row]] | None = None
         self._size = 0
         """The bytes of `_kept`, until that is complete."""
+        self._moment = 0
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         run = self._run
         if self._cursor is None:
             if not run.memo.get(self._narrow):  # else the next execution may need others
-                known: list[list[Row]] | None = run.memo.get(self._operator)
+                known: tuple[int, int, list[list[Row]]] | None = run.memo.get(self._operator)
+                self._moment = run.moment()
                 if known is not None:
-                    self.ended = True
-                    return iter(known)
+                    moment, size, batches = known
+                    if moment == self._moment:
+                        self.ended = True
+                        return iter(batches)
+                    del run.memo[self._operator]
+                    run.account.keep_bytes(-size)
                 self._kept = []
             self._cursor = self.hold(self._source.open(run))
         batch = await self._cursor.next(goal)
         if batch is None:
             self.ended = True
             if self._kept is not None:
-                run.memo[self._operator] = self._kept
+                run.memo[self._operator] = (self._moment, self._size, self._kept)
                 self._size = 0
         elif self._kept is not None:
             size = size_of_rows(batch)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice, repeat, zip_longest
+from itertools import islice, repeat, takewhile, zip_longest
 from typing import Any
 
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
@@ -20,9 +20,11 @@ from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.expressions.sqljson import json_table
 from shardforge.sql.execute.listed_rows import listed_rows
 from shardforge.sql.execute.operators.basic import Operator, goal_of_left
+from shardforge.sql.execute.rows import has_effects
 from shardforge.sql.execute.spilling.held_rows import HeldRows, batches_of, let_go
 from shardforge.sql.functions.contrib.tablefunc import table_reader
 from shardforge.sql.functions.json.record import Column, check_columns, other_row, record_reader
+from shardforge.sql.plan.traces import sees, traces_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record
@@ -57,6 +59,7 @@ class FunctionScan(Operator):
         ordinality: bool,
     ) -> None:
         super().__init__(columns)
+        self.has_effects = has_effects(tuple(functions))
         self._functions = [
             _only_fields(_source(f)) if width == 1 and f.type != oids.RECORD and is_row_type(f.type) else _source(f)
             for f, width in zip(functions, widths, strict=True)
@@ -208,6 +211,10 @@ class ProjectSet(Operator):
         self._sets = [_as_records(call, compile_set(call, source.layout)) for call in sets]
         functions = [compile_expression(output, layout) for output in placed]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
+        leading = tuple(takewhile(lambda output: not walk.has_set(output), outputs))
+        count = len(leading) if sees(sets, traces_of(leading)) else 0
+        self._leading, self._following = functions[:count], functions[count:]
+        """The outputs that a row computes before its sets, because these can see their effects; and the others."""
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -219,8 +226,13 @@ class ProjectSet(Operator):
         """The rows that some of the source's rows make."""
         out: list[Row] = []
         for row in batch:
+            first = [function(row, run) for function in self._leading] if self._leading else None
             for items in zip_longest(*[values(row, run) for values in self._sets]):
-                out.append(self._row((*row, *items), run))
+                if first is None:
+                    out.append(self._row((*row, *items), run))
+                else:
+                    out.append((*first, *[function((*row, *items), run) for function in self._following]))
+                    first = None
                 if len(out) >= BATCH_ROWS:
                     yield out
                     out = []

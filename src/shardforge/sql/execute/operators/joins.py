@@ -69,8 +69,10 @@ class _Join(Operator):
         left: Operator,
         right: Operator,
         condition: Expression | None,
+        left_first: bool,
     ) -> None:
         super().__init__(columns)
+        self._left_first = left_first
         self._kind = kind
         self._left = left
         self._right = right
@@ -217,8 +219,9 @@ class HashJoin(_Join):
         left_keys: Sequence[Expression],
         right_keys: Sequence[Expression],
         condition: Expression | None,
+        left_first: bool = False,
     ) -> None:
-        super().__init__(kind, columns, left, right, condition)
+        super().__init__(kind, columns, left, right, condition, left_first)
         self._keys_of_left = join_keys_function(left_keys, left.layout)
         self._keys_of_right = join_keys_function(right_keys, right.layout)
         self._keys_take_room = any(key_takes_room(key, right.layout) for key in right_keys)
@@ -230,7 +233,7 @@ class HashJoin(_Join):
         ]
         to_left = next((pair for pair in columns_of_keys if left.narrows(pair[0])), None)
         to_right = next((pair for pair in columns_of_keys if right.narrows(pair[1])), None)
-        self._to_left = to_left if kind in ("inner", "semi") else None
+        self._to_left = to_left if kind in ("inner", "semi") and not left_first else None
         """The columns by which the right side's rows can tell which of the left side are needed."""
         self._to_right = None if kind == "full" else to_right
         """The same the other way round: then the left side is read first."""
@@ -342,6 +345,12 @@ class _Hashed(Staged):
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         join, run, table = self._join, self._run, self._table
         if table is None:
+            if join._left_first:
+                begun = await _begun(self._lefts, goal, run)
+                if begun is None:
+                    self.ended = True
+                    return one_batch([])
+                self._lefts = begun
             if join._to_right is not None and not join._begins_right(run):
                 self._lefts = await join._look_left(self._lefts, join._to_right, run)
             account = self.hold(Account(run))
@@ -367,6 +376,12 @@ class _Hashed(Staged):
         self._lefts.close()
         self.ended = True
         return self._join._part_by_part(lefts, rights, self._run)
+
+
+async def _begun(lefts: Cursor, goal: int, run: Run) -> Cursor | None:
+    """The same rows, of which the first have been computed; None if there are none."""
+    first = await lefts.next(goal_of_left(goal, run))
+    return None if first is None else Listed(first, lefts)
 
 
 def _keyed(table: Table) -> Iterator[tuple[Any, Row]]:
@@ -406,8 +421,9 @@ class NestedLoop(_Join):
         right: Operator,
         condition: Expression | None,
         lateral: Sequence[ColumnId],
+        left_first: bool,
     ) -> None:
-        super().__init__(kind, columns, left, right, condition)
+        super().__init__(kind, columns, left, right, condition, left_first)
         given = [(column, left.layout[column]) for column in lateral if column in left.layout]
         self._subquery = Correlated(right, given) if lateral else None
 
@@ -444,6 +460,12 @@ class _Looped(Staged):
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         join, run, kept = self._join, self._run, self._kept
         if self._rights is None:
+            if join._left_first:
+                begun = await _begun(self._lefts, goal, run)
+                if begun is None:
+                    self.ended = True
+                    return one_batch([])
+                self._lefts = begun
             source = self.hold(join._right.open(run))
             while (some := await source.next(ALL_ROWS)) is not None:
                 kept.add(some)

@@ -25,6 +25,8 @@ class Input:
     lateral: bool = False
     needs: frozenset[int] = frozenset()
     """The inputs that must come before it."""
+    waits: bool = False
+    """Whether it is read only after those before it have given a row (`effects`)."""
 
     @property
     def may_lead(self) -> bool:
@@ -104,7 +106,8 @@ def _add_join(graph: Graph, join: tree.Join, *, reorders: bool) -> None:
 
 def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
     """For each semi join by equalities, the graph that begins with the distinct values of its right side."""
-    for number, item in enumerate(graph.inputs if graph.first is None else ()):
+    is_free = graph.first is None and not any(item.waits for item in graph.inputs)
+    for number, item in enumerate(graph.inputs if is_free else ()):
         sides = [_sides(condition, item.columns) for condition in item.own]
         if item.kind != "semi" or item.lateral or not sides or None in sides:
             continue

@@ -86,7 +86,7 @@ class Step:
             yield self._nested_loop(left)
         elif self._look_up is None or _is_certain(left):  # else the look-ups turn into this join when it pays
             yield self._hash_join(left, self._advised(left), pairs, rest)
-            if self._kind == "inner" and left.rows < self._whole.rows:
+            if self._kind == "inner" and left.rows < self._whole.rows and not self._item.waits:
                 yield self._hash_join(self._advised(left), left, [(b, a) for a, b in pairs], rest, self._rows(left))
 
     def again(self, left: Node, want: Want) -> Iterator[Node]:
@@ -199,6 +199,7 @@ class Step:
             left_keys=tuple(a for a, _ in pairs),
             right_keys=tuple(b for _, b in pairs),
             condition=walk.conjunction(rest),
+            left_first=self._item.waits,
             **common,
         )
 
@@ -209,6 +210,7 @@ class Step:
             cost=right.cost + left.cost + left.rows * right.rows * (costs.PASS + self._tests),
             right=right,
             condition=walk.conjunction(self._conditions),
+            left_first=self._item.waits,
             **self._common(left, right),
         )
 

@@ -16,6 +16,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import costs, steps
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.joins.effects import order_by_effects
 from shardforge.sql.plan.joins.graph import Graph, Input, graph_of, turned
 from shardforge.sql.plan.joins.methods import Step, fixed_columns
 from shardforge.sql.plan.logical import columns_of
@@ -47,6 +48,8 @@ def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
     if whole is not None and not want.order and want.rows >= whole.rows:
         return whole
     graph = graph_of(join, reorders="join_order" not in context.off)
+    if context.acting or walk.is_volatile(join):
+        order_by_effects(context, graph)
     share = 1.0 if whole is None else min(want.rows / whole.rows, 1.0)
     plans = [plan for one in (graph, *turned(context, graph)) for plan in _Search(context, one, want, share).plans()]
     if not plans:

@@ -24,6 +24,7 @@ from shardforge.sql.plan.logical import (
     substitute,
     with_inputs,
 )
+from shardforge.sql.plan.traces import sees, traces_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,8 @@ def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late
         return None
     relation = _flat(relation)
     late = {c: value for c, value in relation.outputs if c not in used and is_computed(value) and is_pure(value)}
+    if late and (traces := traces_of(relation)):
+        late = {column: value for column, value in late.items() if not sees(value, traces)}
     inner: Relation = relation.input
     applies: list[Apply] = []
     while isinstance(inner, Apply):

@@ -17,7 +17,17 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.lazy import leaves
-from shardforge.sql.plan.logical import Relation, columns_of, is_computed, is_null_with, is_pure, passing_on, substitute
+from shardforge.sql.plan.logical import (
+    ColumnIds,
+    Relation,
+    columns_of,
+    is_computed,
+    is_null_with,
+    is_pure,
+    passing_on,
+    substitute,
+)
+from shardforge.sql.plan.traces import sees, traces_of
 
 Outputs: TypeAlias = dict[ColumnId, Expression]
 """The outputs that have been taken out of a relation, as expressions over the columns that it has now."""
@@ -47,6 +57,44 @@ def source_without_outputs(change: tree.Update | tree.Delete) -> tuple[Relation,
         *_given_to_subqueries(assignments),
     }
     return raising.taken(change.source, nullable=False)
+
+
+def merge_without_outputs(merge: tree.Merge, ids: ColumnIds) -> tree.Merge:
+    """A MERGE whose clauses compute the outputs of its source, so that a row gets only those that its clause needs."""
+    query = merge.merged.query
+    joined = query.body if isinstance(query, tree.With) else query
+    assert isinstance(joined, tree.Project), "it passes the columns of both sides on, and chooses the clause"
+    if not walk.has(joined.input, tree.Project):
+        return merge
+    raising = _Raising((joined, merge.changes))
+    for change in merge.changes:
+        raising.staying |= walk.references(change.returning_expressions)
+        if not isinstance(change, tree.Insert):
+            raising.staying |= {*(change.old if isinstance(change, tree.Update) else change.row).values()}
+            raising.staying |= walk.references(change.met)
+    source, values = raising.taken(joined.input, nullable=False)
+    if not values:
+        return merge
+    *passed, (which, choice) = joined.outputs
+    kept = {value.column: own for own, value in passed if isinstance(value, tree.ColumnRef)}
+    kept = {column: kept.get(column) or ids.take() for column in columns_of(source)}
+    outputs = (*((own, tree.ColumnRef(column, 0)) for column, own in kept.items()), (which, substitute(choice, values)))
+    pairs = (*kept.items(), *(pair for pair in _pairs_read(merge) if pair[1] == which))
+
+    def reading(node: Any) -> Any:
+        is_merged = isinstance(node, tree.CteScan) and node.name == merge.merged.name
+        return replace(node, columns=pairs) if is_merged else None
+
+    body = tree.Project(source, outputs)
+    query = replace(query, body=body) if isinstance(query, tree.With) else body
+    merged = replace(merge.merged, query=query, columns=tuple(own for own, _ in outputs))
+    return replace(merge, merged=merged, changes=substitute(walk.transformed(merge.changes, reading), values))
+
+
+def _pairs_read(merge: tree.Merge) -> tuple[tuple[ColumnId, ColumnId], ...]:
+    """The columns of the merged rows, each behind the id by which the clauses know it."""
+    scans = (node for node in walk.nodes(merge.changes) if isinstance(node, tree.CteScan))
+    return next((scan.columns for scan in scans if scan.name == merge.merged.name), ())
 
 
 def _always_reached(expressions: tuple[Any, ...]) -> list[Any]:
@@ -112,6 +160,8 @@ class _Raising:
 
     def _project(self, project: tree.Project, *, nullable: bool) -> tuple[Relation, Outputs]:
         values = {column: value for column, value in project.outputs if self._may_move(column, value)}
+        if values and (traces := traces_of(project)):
+            values = {column: value for column, value in values.items() if not sees(value, traces)}
         own = set(columns_of(project.input)) if values else set()
         if nullable:
             values = {column: value for column, value in values.items() if is_null_with(value, own)}

@@ -3,12 +3,13 @@
     WHERE EXISTS (SELECT ... WHERE inner.x = outer.x AND p)   ->  semi join on inner.x = outer.x, p inside
     WHERE NOT EXISTS (...)                                    ->  anti join
     WHERE a IN (SELECT b ...)                                 ->  semi join on a = b (a condition: NULL is false)
+    WHERE (a, b) IN (SELECT c, d ...)                         ->  semi join on a = c AND b = d
     anything else                                             ->  Apply below the node, and a column in its place
 
 NOT IN stays an Apply: a NULL among the values makes it NULL, which no join says.
 
 A subquery runs when its expression gets to it, so its Apply is lazy. It is run beforehand only where nobody can tell:
-every row gets to it, and it has no side effects whose number or order could show.
+every row gets to it, and it neither has nor sees side effects whose number or order could show.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from shardforge.sql.plan.logical import (
     passing_on,
     with_inputs,
 )
+from shardforge.sql.plan.traces import sees, traces_of
 
 
 def subqueries_as_joins(relation: Relation, ids: ColumnIds) -> Relation:
@@ -232,8 +234,8 @@ class _Extraction:
                 return None
             right, parts = found
         elif condition.kind == "any" and kind == "semi":
-            comparison = as_comparison(condition.test)
-            if comparison is None or comparison.strategy != EQUAL:
+            pairs = walk.conjuncts(condition.test)  # one for each column of a row
+            if not all((one := as_comparison(pair)) is not None and one.strategy == EQUAL for pair in pairs):
                 return None
             if walk.has(condition.test, tree.Subquery) or walk.is_volatile(condition.test):
                 return None
@@ -241,7 +243,7 @@ class _Extraction:
             found = _decorrelated(root, outputs, keep=True)
             if found is None:
                 return None
-            right, parts = found[0], [*found[1], comparison_of(condition.test)]
+            right, parts = found[0], [*found[1], *pairs]
         else:
             return None
         return tree.Join(kind, left, right, _all(parts))
@@ -261,14 +263,18 @@ class _Extraction:
         def change(node: Any) -> Any:
             return columns.get(_identity(node), node) if isinstance(node, tree.Subquery) else None
 
-        effects = len(effects_of(values))
+        effects = effects_of(values)
+        traces = traces_of(effects)
+        is_ordered = sees(values, traces)
         for identity, ((node, first), *others) in uses.items():
-            lazy = all((first, *(own for _, own in others))) or not _may_run_first(node, effects)
+            watches = is_ordered and sees(node, traces)
+            lazy = all((first, *(own for _, own in others))) or watches or not _may_run_first(node, effects, is_ordered)
             reached = walk.conjunction([] if others else _plain(_each(first, change), relation))
             subquery = replace(self._subquery(node), test=_each(node.test, change))
             ref = tree.ColumnRef(self._ids.take(), node.type, node.typmod)
             relation = Apply(relation, ref.column, subquery, lazy, reached)
-            columns[identity] = _lazy_column(ref, node, shared=bool(others)) if lazy else ref
+            tied = effects if watches else effects_of(node)
+            columns[identity] = _lazy_column(ref, node, tied, shared=bool(others)) if lazy else ref
         return _each(values, change), relation
 
     def _subquery(self, subquery: tree.Subquery) -> tree.Subquery:
@@ -282,26 +288,24 @@ class _Extraction:
         return known[1]
 
 
-def comparison_of(test: Expression | None) -> Expression:
-    """The test of an IN, which there is."""
-    assert test is not None, "IN has a test"
-    return test
-
-
 def _identity(subquery: tree.Subquery) -> Hashable:
     """What the copies of one subquery have in common. `SET (a, b) = (SELECT ...)` has one for each column."""
     made = [output.column for output in subquery.query.outputs] or sorted(defined(subquery.query))
     return tuple(made) or id(subquery)
 
 
-def _may_run_first(subquery: tree.Subquery, effects: int) -> bool:
-    """Whether a subquery that every row gets to may run before the expressions, which have so many side effects."""
+def _may_run_first(subquery: tree.Subquery, effects: list[Any], is_ordered: bool) -> bool:
+    """Whether a subquery that every row gets to may run before the expressions, which have these side effects.
+
+    `is_ordered`: some of the expressions can see what the effects do to the session.
+    """
     own = len(effects_of(subquery))
-    return not own or (own == effects and not free_columns(subquery))
+    return not own or (own == len(effects) and not is_ordered and not free_columns(subquery))
 
 
-def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, *, shared: bool) -> LazyColumn:
-    calls = (replace(node, args=(), retset=False) for node in effects_of(subquery) if isinstance(node, tree.Call))
+def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, tied: list[Any], *, shared: bool) -> LazyColumn:
+    """`tied`: the side effects that the subquery has, or can see."""
+    calls = (replace(node, args=(), retset=False) for node in tied if isinstance(node, tree.Call))
     return LazyColumn(ref, ref.type, ref.typmod, tuple(calls), is_repeatable(subquery), shared)
 
 

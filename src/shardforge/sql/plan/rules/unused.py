@@ -1,4 +1,4 @@
-"""What nobody looks at is not computed: columns, subqueries, aggregates, and left joins that add one row at most.
+"""What nobody looks at is not computed: columns, subqueries, aggregates, windows, and left joins that add no row.
 
     SELECT count(*) FROM (SELECT * FROM orders o LEFT JOIN account a ON a.id = o.account_id) q
     ->   SELECT count(*) FROM orders
@@ -60,8 +60,12 @@ class _Pruner:
             case tree.Join():
                 return self._join(relation, needed)
             case tree.Aggregate(keys=keys, calls=calls):
-                kept_calls = _used(calls, needed) or calls[:1]
+                kept_calls = _used(calls, needed)
                 return self._over(replace(relation, calls=kept_calls), walk.references((keys, kept_calls)))
+            case tree.Window(calls=window_calls) if (kept_windows := _used(window_calls, needed)) != window_calls:
+                if not kept_windows and is_pure((relation.partition_by, relation.order_by)):
+                    return self.pruned(relation.input, needed)
+                return self._passing(replace(relation, calls=kept_windows or window_calls), needed)
             case tree.SetOperation():
                 return self._set_operation(relation, needed)
             case tree.With(ctes=ctes, body=body):

@@ -1,0 +1,40 @@
+"""One row of VALUES and the defaults beside it are computed in the order of the table's columns, as in PostgreSQL.
+
+    INSERT INTO node (root) VALUES (currval('node_id_seq'))   ->   ... (id, root) VALUES (nextval(...), currval(...))
+
+Other rows get their defaults after the source has given them. So does this one, unless the order may show.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from shardforge.sql.bind import tree
+from shardforge.sql.plan.logical import ColumnIds
+from shardforge.sql.plan.traces import sees, traces_of
+
+
+def in_order_of_columns(insert: tree.Insert, ids: ColumnIds, *, of_merge: bool) -> tree.Insert:
+    """The INSERT with its defaults among its values, if a value leaves a trace or can see that of a default."""
+    source = insert.source
+    if isinstance(source, tree.Values) and len(source.rows) == 1:
+        outputs = dict(zip(source.columns, source.rows[0], strict=True))
+    elif isinstance(source, tree.Project) and of_merge:  # it computes the VALUES for each merged row
+        outputs = dict(source.outputs)
+    else:
+        return insert
+    values = tuple(outputs.values())
+    if not traces_of(values) and not sees(values, traces_of(insert.defaults)):
+        return insert
+    columns = dict(zip(insert.targets, insert.source_columns, strict=False))
+    for attnum, default in insert.defaults:
+        if attnum not in columns:
+            columns[attnum] = ids.take()
+            outputs[columns[attnum]] = default
+    targets = tuple(sorted(columns))
+    order = (*(columns[attnum] for attnum in targets), *insert.source_columns[len(insert.targets) :])
+    if isinstance(source, tree.Values):
+        source = tree.Values(order, (tuple(outputs[column] for column in order),))
+    else:
+        source = tree.Project(source.input, tuple((column, outputs[column]) for column in order))
+    return replace(insert, source=source, source_columns=order, targets=targets, defaults=())
