@@ -35,6 +35,9 @@ OTHER_ORDERS = 24
 AVOIDED_PLANS = ((), ("hashagg", "sort"), ("nestloop",))
 """A join's method decides the order of its rows too. PostgreSQL is asked without each of these in turn."""
 
+Step = str | tuple[str, str]
+"""Statements, or one statement with the text of its parameter."""
+
 
 class Answer(NamedTuple):
     """What a server says to one statement. Of one that fails only the SQLSTATE counts: its work is undone."""
@@ -98,13 +101,16 @@ class Server:
         by_keys = order is not None and order.chance(30)  # which also orders the rows that a statement has written
         self.run([f"SET enable_indexscan = {by_keys}", f"SET enable_seqscan = {not by_keys}"])
 
-    def answers(self, steps: Sequence[str], ending: str) -> list[Answer]:
+    def answers(self, steps: Sequence[Step], ending: str) -> list[Answer]:
         """The answers to the steps, up to the first that fails."""
         found = []
         self.message = ""
         for step in steps:
             self._calls.clear()
-            result = self._connection.pgconn.exec_(step.encode())
+            if isinstance(step, str):
+                result = self._connection.pgconn.exec_(step.encode())
+            else:
+                result = self._connection.pgconn.exec_params(step[0].encode(), [step[1].encode()])
             if state := result.error_field(DiagnosticField.SQLSTATE):
                 self.message = (result.error_field(DiagnosticField.MESSAGE_PRIMARY) or b"").decode()
                 found.append(Answer(f"ERROR {state.decode()}"))
