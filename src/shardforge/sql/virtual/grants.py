@@ -27,8 +27,9 @@ def _granted(ctx: VirtualContext, grants: Iterable[Grant], owner: int, rights: s
 
 
 def _relations(ctx: VirtualContext) -> Iterator[tuple[Table | View, Record]]:
+    """Tables and views. The standard does not know materialized views."""
     for relation in ctx.snapshot.relations():
-        if isinstance(relation, (Table, View)):
+        if isinstance(relation, View) or (isinstance(relation, Table) and relation.query is None):
             yield (
                 relation,
                 {

@@ -83,3 +83,7 @@ SELECT count(DISTINCT utc_offset) > 24 FROM pg_timezone_abbrevs
 SELECT confl_lock, confl_snapshot FROM pg_stat_database_conflicts WHERE datname = current_database()
 ---
 SELECT checkpoint_write_time >= 0, checkpoint_sync_time >= 0, buffers_alloc >= 0 FROM pg_stat_bgwriter
+---
+create materialized view kept_apart as select 1 as one
+---
+select (select count(*) from information_schema.table_privileges where table_name = 'kept_apart'), (select count(*) from information_schema.column_privileges where table_name = 'kept_apart')

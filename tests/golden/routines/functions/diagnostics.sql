@@ -177,3 +177,7 @@ do $$ begin insert into note values (-4); do 'begin commit; end'; raise 'late'; 
 select origin('do $$ begin do ''begin commit; end''; end $$')
 ---
 select id from note where id < 0
+---
+drop function if exists absent(colour[], text)
+---
+drop function absent(colour[], text)

@@ -363,10 +363,11 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
                 hint=f"Specify the argument list to select the {word} unambiguously.",
             )
     else:
-        types = [type_of(ddl, item["TypeName"]) for item in target.get("objargs", [])]
-        written = [".".join(strings(item["TypeName"]["names"])) for item in target.get("objargs", [])]
+        given = [item["TypeName"] for item in target.get("objargs", [])]
+        types = [type_of(ddl, one) for one in given]
+        written = [".".join(strings(one["names"])) + "[]" * ("arrayBounds" in one) for one in given]
         absent = f"{word} {'.'.join(names)}({','.join(written)}) does not exist"
-        text = f"{word} {'.'.join(names)}({','.join(map(format_type, types))}) does not exist"
+        text = f"{word} {'.'.join(names)}({', '.join(map(format_type, types))}) does not exist"
         # Where no mode is written, the list may have a procedure's OUT parameters too.
         modes = {item["FunctionParameter"]["mode"] for item in target.get("objfuncargs", [])} - {"FUNC_PARAM_DEFAULT"}
         by_inputs = [r for r in found if types == [p.type_oid for p in inputs(r)]]
