@@ -42,6 +42,22 @@ SELECT word, upper(catcode), barelabel, catdesc, baredesc FROM pg_get_keywords()
 \o pg_settings.tsv
 SELECT name, vartype, unit, min_val, max_val, array_to_string(enumvals, ','), context, category, short_desc
 FROM pg_settings WHERE name NOT LIKE '%.%' ORDER BY lower(name) COLLATE "C";
+\o setting_flags.tsv
+SELECT lower(name), array_to_string(flags, ',') FROM pg_settings, pg_settings_get_flags(name) flags
+WHERE name NOT LIKE '%.%' AND flags <> '{}' ORDER BY lower(name) COLLATE "C";
+\o foreign_keys.tsv
+SELECT fktable, array_to_string(fkcols, ','), pktable, array_to_string(pkcols, ','), is_array, is_opt
+FROM pg_get_catalog_foreign_keys();
+\o ../virtual/data/proc_traits.tsv
+SELECT oid, procost, prorows, prosupport::oid, proleakproof, proparallel, probin,
+       regexp_replace(pg_get_function_sqlbody(oid), '\s+', ' ', 'g')
+FROM pg_proc
+WHERE oid < 16384 AND pronamespace = 'pg_catalog'::regnamespace
+  AND (procost <> 1 OR prorows NOT IN (0, 1000) OR prosupport <> 0 OR proleakproof OR proparallel <> 's'
+       OR probin IS NOT NULL OR prosqlbody IS NOT NULL)
+ORDER BY oid;
+\o ../virtual/data/operator_estimators.tsv
+SELECT oid, oprrest::oid, oprjoin::oid FROM pg_operator WHERE oid < 16384 AND (oprrest <> 0 OR oprjoin <> 0) ORDER BY oid;
 \o ../virtual/data/pg_conversion.tsv
 SELECT oid, conname, connamespace, conowner, conforencoding, contoencoding, conproc::oid, condefault
 FROM pg_conversion WHERE oid < 16384 ORDER BY oid;

@@ -1,4 +1,4 @@
-"""Simulated clusters that renew statistics beside DDL, writers and faults."""
+"""Every node shows the counters of the whole cluster, and a reset reaches all of them."""
 
 from __future__ import annotations
 
@@ -6,85 +6,75 @@ import asyncio
 
 import pytest
 
-from shardforge.sim.run import simulate
-from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.sql.statistics import differences, sampling
-from shardforge.sql.statistics.renewal import Renewer
-from shardforge.sql.statistics.reports import REPORT
+from shardforge.sql.session.cluster.statistics import Statistics
+from shardforge.versions import NEWEST
+from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
+from tests.sim.test_upgrade import all_at, play_upgrade, upgrade_nodes
+
+COUNTED = """SELECT deadlocks, tup_inserted, pg_stat_get_tuples_inserted('t'::regclass) FROM pg_stat_database
+    WHERE datname = current_database()"""
+CAUGHT = "DO $$ BEGIN {}; EXCEPTION WHEN deadlock_detected THEN NULL; END $$"
 
 
-@pytest.fixture
-def published(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The rows by each revision of statistics. A few changes are enough for one."""
-    rows: list[float] = []
-    publish = Renewer._published
+async def counting_and_resetting(cluster: Cluster) -> None:
+    clients = first, second, third = [await cluster.session(node) for node in (1, 2, 3)]
+    await second.run("CREATE TABLE t (id int PRIMARY KEY, v int)", "CREATE TABLE u ()", "INSERT INTO t VALUES (1), (2)")
+    for form, lock, outcomes in (
+        ("{}", "UPDATE t SET v = 0 WHERE id = {}", ["40P01", "ok"]),
+        (CAUGHT, "PERFORM pg_advisory_xact_lock({})", ["ok", "ok"]),
+    ):
+        await second.run("BEGIN", form.format(lock.format(1)))
+        await third.run("BEGIN", form.format(lock.format(2)))
+        waits = [client.start(form.format(lock.format(n)), "ROLLBACK") for client, n in ((second, 2), (third, 1))]
+        assert sorted(await asyncio.gather(*waits)) == outcomes
+        for client in (second, third):
+            await client.run("ROLLBACK")
+    await third.run("INSERT INTO u DEFAULT VALUES")
+    for client in clients:
+        assert await client.rows(COUNTED) == [(2, 3, 2)]
 
-    def noted(renewer: Renewer, revision: Revision) -> None:
-        rows.extend(found.rows for found in revision.statistics.values() if found is not None)
-        publish(renewer, revision)
+    await first.run("SELECT pg_stat_reset_single_table_counters('t'::regclass)")
+    assert await third.rows(COUNTED) == [(2, 1, 0)]
+    before = await first.value("SELECT max(stats_reset) FROM pg_stat_database")
+    await first.run("SELECT pg_stat_reset()")
+    assert await second.rows(COUNTED) == [(0, 0, 0)]
+    assert await third.value("SELECT max(stats_reset) FROM pg_stat_database") > before
 
-    monkeypatch.setattr(Renewer, "_published", noted)
-    monkeypatch.setattr(differences, "FEW_ROWS", 2)
-    return rows
+    written = sum(cluster[node].host.counters.entries for node in (1, 2, 3))
+    assert await first.value("SELECT wal_records FROM pg_stat_wal") >= written > 0
+    await first.run("SELECT pg_stat_reset_shared('wal')")
+    assert await second.value("SELECT wal_records FROM pg_stat_wal") < written / 3
 
-
-@pytest.mark.interpreted
-@pytest.mark.parametrize(("seed", "workload"), [(701, "append"), pytest.param(700, "ddl", marks=pytest.mark.slow)])
-def test_statistics_are_renewed_under_any_fault(seed: int, workload: str, published: list[float]) -> None:
-    report = simulate(seed, minutes=0.15, workload=workload, analyzing=True)
-    assert not report.violations, report
-    assert published
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
-def test_a_seed_names_one_run_with_renewals_too(published: list[float]) -> None:
-    first, second = (simulate(702, minutes=0.15, workload="ddl", analyzing=True) for _ in range(2))
-    assert first == second
-    assert published[: len(published) // 2] == published[len(published) // 2 :] != []
+    await second.run("BEGIN ISOLATION LEVEL REPEATABLE READ", "TABLE t")
+    holding = "SELECT query FROM pg_stat_activity WHERE backend_xmin IS NOT NULL AND pid <> pg_backend_pid()"
+    assert await first.rows(holding) == [("TABLE t",)]
+    identifiers = {await client.value("SELECT system_identifier FROM pg_control_system()") for client in clients}
+    assert len(identifiers) == 1
 
 
-def rows_known(cluster: Cluster) -> set[float | None]:
-    """The rows of table t by the statistics of each running node."""
-    catalogs = [node.instance.catalog.current("shardforge") for node in cluster.nodes if node.running]
-    return {(found := one.statistics_of(one.table("public", "t"))) and found.rows for one in catalogs}
+def test_counters_add_up_over_all_nodes_and_are_reset_at_all() -> None:
+    run_scene(counting_and_resetting)
 
 
-@pytest.mark.parametrize("layout", ["sharding = 'hash'", "shard_key = 'id'"])
-def test_each_controller_renews_from_the_changes_at_all_leaders(layout: str) -> None:
+@pytest.mark.mutant
+def test_a_reset_that_stays_at_its_own_node_is_noticed() -> None:
+    broken = mutated(Statistics.reset, "await _RESET.ask_all(", "await _reset(")
+    with broken, pytest.raises(AssertionError, match="2, 1, 0"):
+        run_scene(counting_and_resetting)
+
+
+def test_amid_an_upgrade_the_views_answer_and_a_reset_waits_for_the_version() -> None:
     async def scene(cluster: Cluster) -> None:
-        await cluster.lead(1, 2)
-        await cluster.lead(2, 3)
-        client = await cluster.session(4)
-        await client.run(f"CREATE TABLE t (id int PRIMARY KEY) WITH ({layout})")
-        for controller, rows in ((1, 100), (2, 300), (1, 700)):
-            await cluster.lead(0, controller)
-            await cluster[controller].instance.renewer.resting.wait()
-            await client.run(f"INSERT INTO t SELECT generate_series(1, {rows}) ON CONFLICT DO NOTHING")
-            await until(lambda rows=rows: rows_known(cluster) == {rows})
-        reports = cluster.hold(REPORT)
-        await asyncio.sleep(2)
-        assert not reports.parcels, "nothing is reported at rest"
+        await upgrade_nodes(cluster, 1, 2)
+        client, other = await cluster.session(1), await cluster.session(2)
+        await other.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+        assert await client.rows(COUNTED) == [(0, 1, 1)]
+        await client.run("TABLE pg_stat_activity", "TABLE pg_stat_wal", "SELECT pg_ls_waldir(), pg_ls_tmpdir()")
+        assert await client.outcome("SELECT pg_stat_reset()") == "55000"
+        await upgrade_nodes(cluster, 3)
+        await until(lambda: all_at(cluster, NEWEST))
+        await client.run("SELECT pg_stat_reset()")
+        assert await other.rows(COUNTED) == [(0, 0, 0)]
 
-    run_scene(scene, nodes=4, analyzing=True)
-
-
-def test_analyze_and_the_counts_of_changes_work_at_any_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: Cluster) -> None:
-        await cluster.lead(2, 3)
-        client, other = await cluster.session(4), await cluster.session(2)
-        counts = "SELECT n_mod_since_analyze, analyze_count FROM pg_stat_user_tables"
-        await client.run("CREATE TABLE t (id int PRIMARY KEY) WITH (sharding = 'range')")
-        repeated = cluster.hold(REPORT, answers=True)
-        await client.run("INSERT INTO t SELECT generate_series(1, 200)")
-        await repeated.caught()
-        repeated.drop()
-        await asyncio.sleep(1)
-        assert await other.rows(counts) == [(200, 0)]
-        await client.run("DELETE FROM t WHERE id <= 10", "ANALYZE t", "DELETE FROM t WHERE id = 11")
-        assert rows_known(cluster) == {190}
-        assert await other.rows(counts) == [(1, 1)]
-
-    monkeypatch.setattr(sampling, "_WHOLE_FACTOR", 0.001)  # the sample is bisected between landmarks
-    run_scene(scene, nodes=4)
+    assert play_upgrade(scene) == []

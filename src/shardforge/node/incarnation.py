@@ -36,6 +36,7 @@ from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.columnar.sharing import CopyService, SharedCopy
 from shardforge.sql.session.background.analysis import summarize
 from shardforge.sql.session.background.library_checks import LibraryChecks
+from shardforge.sql.session.cluster.logs import Logs
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
@@ -126,6 +127,7 @@ class Incarnation:
             budget=budget,
             workers=workers,
             upstreams=upstreams,
+            logs=Logs(host, directory, blocking),
         )
         share(instance, store)
         look_after_orphans(instance, store, Session)

@@ -55,7 +55,8 @@ def origin_of(transport: asyncio.BaseTransport, *, tls: bool) -> Origin | None:
     if certificate:
         names = [value for part in certificate.get("subject", ()) for name, value in part if name == "commonName"]
         certified = names[-1] if names else ""
-    return Origin(peer[0], peer[1], tls, (own[0], own[1]) if own else None, certified)
+    cipher = transport.get_extra_info("cipher") if tls else None
+    return Origin(peer[0], peer[1], tls, (own[0], own[1]) if own else None, certified, cipher=cipher)
 
 
 def failed(user: str) -> NetworkError:

@@ -241,6 +241,7 @@ class Sessions:
             "session_authorization": role.name,
             "is_superuser": "on" if role.superuser else "off",
             **{name.lower(): value for name, value in usable(own).items() if name.lower() not in IDENTITY},
+            **({} if origin.server is None else {"port": str(origin.server[1])}),
             **(_STANDBY if instance.is_stale else {}),
         }
         defaults = inherited | chosen

@@ -42,6 +42,7 @@ class StatementLog:
         """Count a statement, and write it down if it is slow or log_statement asks for it."""
         kind, settings = prepared.kind, session.settings
         self.telemetry.statement_done(kind, seconds)
+        session.worked(int(seconds * 1e6))
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user:
             tally = self._tally(session, prepared)
@@ -70,6 +71,9 @@ class StatementLog:
     def failed(self, session: Session, kind: str, error: DatabaseError) -> None:
         """Count a statement that failed, and write down why."""
         self.telemetry.statement_failed(kind, error.sqlstate)
+        session.count_failure(error)
+        if session.state == "active":
+            session.worked(max(self._clock.wall_us() - session.state_us, 0))
         if self.record_span is not None:
             end_ns = self._clock.wall_us() * 1000
             self.record_span(kind, redacted(session.query), session.statement_us * 1000, end_ns, error.sqlstate)

@@ -13,7 +13,7 @@ from shardforge.sql.copy import statement as copying
 from shardforge.sql.replication.functions import ReplicationFunctions
 from shardforge.sql.replication.pauses import PAUSE
 from shardforge.sql.replication.slots import SessionSlots, keep_slots
-from shardforge.sql.session.cluster import activity, backends, lock_view, statements
+from shardforge.sql.session.cluster import activity, backends, lock_view, statements, statistics
 from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
 from shardforge.sql.session.commands.dispatch import Run
 from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans
@@ -47,6 +47,6 @@ def share(instance: Instance, store: Store) -> None:
     store.while_controller(partial(keep_slots, instance))
     routed_plans, leaders = RoutedPlans(instance), store.services.leaders
     leaders.sql.compute, leaders.sql.query = routed_plans.change, routed_plans.query
-    others = RELOAD, PAUSE, EXPORTER
+    others = RELOAD, PAUSE, EXPORTER, *statistics.QUESTIONS
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

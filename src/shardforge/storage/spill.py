@@ -10,7 +10,8 @@ import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple, Protocol
+from weakref import WeakSet
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import on_thread
@@ -25,6 +26,19 @@ class Piece(NamedTuple):
 
     offset: int
     size: int
+
+
+class SpillCounts(Protocol):
+    """Counts the files of one user of the space, and all bytes that were written to them."""
+
+    temp_files: int
+    temp_bytes: int
+
+
+class Spill(Protocol):
+    """Makes spill files."""
+
+    def file(self) -> SpillFile: ...
 
 
 class SpillSpace:
@@ -42,11 +56,15 @@ class SpillSpace:
         self.files = 0
         """How many there have been."""
         self.lacks_space = lacks_space
+        self.handles: WeakSet[_Handle] = WeakSet()
 
     def file(self) -> SpillFile:
         """A new file, to be closed after use. Raises StorageError."""
-        self.files += 1
         return SpillFile(self)
+
+    def open_files(self) -> list[tuple[int, int, int]]:
+        """The descriptor, the size and the time of the last write (microseconds since 1970) of each open file."""
+        return sorted((one.number, one.size, os.fstat(one.number).st_mtime_ns // 1000) for one in list(self.handles))
 
     def take(self, size: int) -> None:
         """Count bytes that are about to be written. Raises QueryError 53400 and 53100."""
@@ -61,19 +79,33 @@ class SpillSpace:
         self.used += size
 
 
+class CountedSpace:
+    """The way of one database to the node's space. Its files lie there, and are counted for the database too."""
+
+    def __init__(self, whole: SpillSpace, counts: SpillCounts) -> None:
+        self._whole, self._counts = whole, counts
+
+    def file(self) -> SpillFile:
+        """A new file, to be closed after use. Raises StorageError."""
+        made = SpillFile(self._whole, self._counts)
+        self._counts.temp_files += 1
+        return made
+
+
 class _Handle:
     """An open file and its disk space. Both are given back when nobody has it any more.
 
     A statement that is cancelled may leave a write under way, on a thread.
     """
 
-    __slots__ = ("_space", "number", "size")
+    __slots__ = ("__weakref__", "_space", "number", "size")
 
     def __init__(self, space: SpillSpace) -> None:
         with tempfile.TemporaryFile(dir=space.directory) as file:
             self.number = os.dup(file.fileno())
         self.size = 0
         self._space = space
+        space.handles.add(self)
 
     def __del__(self) -> None:
         if hasattr(self, "_space"):
@@ -92,8 +124,9 @@ def _read(handle: _Handle, pieces: Sequence[Piece]) -> list[bytes]:
 class SpillFile:
     """Pieces of bytes, written one behind the other and read in any order."""
 
-    def __init__(self, space: SpillSpace) -> None:
-        self._space = space
+    def __init__(self, space: SpillSpace, counts: SpillCounts | None = None) -> None:
+        self._space, self._counts = space, counts
+        space.files += 1
         try:
             self._handle: _Handle | None = _Handle(space)
         except OSError as error:
@@ -130,6 +163,8 @@ class SpillFile:
             return
         handle, data, self._waiting = self._open(), bytes(self._waiting), bytearray()
         self._space.take(len(data))
+        if self._counts is not None:
+            self._counts.temp_bytes += len(data)
         offset = handle.size
         handle.size += len(data)
         try:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from shardforge.telemetry.statement_tallies import StatementTable
+from shardforge.telemetry.usage import DatabaseCounts
 from shardforge.telemetry.ways import ALL, ORDINARY, WayCount
 
 COMPILED: Final = not __file__.endswith(".py")
@@ -82,6 +83,19 @@ class Sample(NamedTuple):
     """The statements so far, by the buckets of a `Histogram`."""
 
 
+class LogTotals(NamedTuple):
+    """What was written to Raft logs."""
+
+    entries: int
+    size: int
+    appends: int
+    syncs: int
+    sync_ns: int
+
+
+NO_LOG: Final = LogTotals(0, 0, 0, 0, 0)
+
+
 @dataclass(slots=True)
 class Telemetry:
     """One node's metrics."""
@@ -113,9 +127,11 @@ class Telemetry:
     transactions_replayed_total: int = 0
     transactions_lost_total: int = 0
     """Both stay 0, as no transaction is replayed. They are kept for the dashboards that show them."""
-    committed_in: dict[str, int] = field(default_factory=dict)
-    """By database."""
-    rolled_back_in: dict[str, int] = field(default_factory=dict)
+    databases: dict[int, DatabaseCounts] = field(default_factory=dict)
+    """By the oid of the database."""
+    views_reset_us: dict[str, int] = field(default_factory=dict)
+    """When pg_stat_reset_shared was last called, by its argument."""
+    log_at_reset: LogTotals = NO_LOG
     on_connections: Callable[[int], None] | None = None
     """Told the number of sessions whenever it changes."""
 
@@ -150,15 +166,15 @@ class Telemetry:
         """Rows answer a large query."""
         self.columnar_refused_for[reason] = self.columnar_refused_for.get(reason, 0) + 1
 
-    def committed(self, database: str) -> None:
+    def committed(self, database: DatabaseCounts) -> None:
         """A transaction was committed."""
         self.transactions_committed_total += 1
-        self.committed_in[database] = self.committed_in.get(database, 0) + 1
+        database.committed += 1
 
-    def rolled_back(self, database: str) -> None:
+    def rolled_back(self, database: DatabaseCounts) -> None:
         """A transaction was rolled back."""
         self.transactions_rolled_back_total += 1
-        self.rolled_back_in[database] = self.rolled_back_in.get(database, 0) + 1
+        database.rolled_back += 1
 
     def statement_done(self, kind: str, seconds: float) -> None:
         """A statement of `kind` succeeded."""

@@ -1,9 +1,14 @@
-"""Usage counters of tables and indexes since the node began to serve, for pg_stat_user_tables and similar views.
+"""Usage counters of tables, indexes and databases, for pg_stat_user_tables, pg_stat_database and similar views.
 
 As in PostgreSQL, changes of transactions that were rolled back count too.
 """
 
 from __future__ import annotations
+
+from typing import Final
+
+_DEADLOCK: Final = "40P01"
+_DAMAGE: Final = "XX001"
 
 
 class Counts:
@@ -17,6 +22,10 @@ class Counts:
         self.inserted = 0
         self.updated = 0
         self.deleted = 0
+
+    def reset(self) -> None:
+        """Begin at 0 again. Running scans keep this object, so it is not replaced."""
+        self.scans = self.rows_read = self.inserted = self.updated = self.deleted = 0
 
     def values(self) -> tuple[int, int, int, int, int]:
         """Scans, and rows read, inserted, updated and deleted."""
@@ -43,3 +52,41 @@ class Usage:
         if found is None:
             found = self.counts[oid] = Counts()
         return found
+
+
+class DatabaseCounts:
+    """What the sessions of one process have done in one database. Moments are microseconds since 1970."""
+
+    def __init__(self) -> None:
+        self.reset(0)
+
+    def reset(self, now_us: int) -> None:
+        """Begin at 0 again. Sessions keep this object, so it is not replaced."""
+        self.reset_us: int = now_us
+        self.committed: int = 0
+        self.rolled_back: int = 0
+        self.deadlocks: int = 0
+        self.damaged_reads: int = 0
+        self.last_damage_us: int = 0
+        self.temp_files: int = 0
+        self.temp_bytes: int = 0
+        self.sessions: int = 0
+        self.sessions_abandoned: int = 0
+        self.sessions_fatal: int = 0
+        self.sessions_killed: int = 0
+        self.session_us: int = 0
+        """The time of the sessions that have ended."""
+        self.active_us: int = 0
+        self.idle_in_transaction_us: int = 0
+
+    def count_failure(self, sqlstate: str, now_us: int) -> None:
+        """A statement has failed, whether or not a routine catches the error."""
+        if sqlstate == _DEADLOCK:
+            self.deadlocks += 1
+        elif sqlstate == _DAMAGE:
+            self.damaged_reads += 1
+            self.last_damage_us = now_us
+
+    def time_since(self, started_us: int, now_us: int) -> int:
+        """How much of a session's time counts: the part after the last reset."""
+        return max(now_us - max(started_us, self.reset_us), 0)

@@ -320,9 +320,10 @@ class Connection(asyncio.Protocol):
                 self.sessions.clients[greeting.session] = self
                 await conversation.run()
         except Closed:
-            return
+            self._count_abandoned()
         except asyncio.CancelledError:
             if self.lost:
+                self._count_abandoned()
                 return
             self._write_last(self.terminated or self.cancel_reason or shutdown_error())
         except frontend.NotPostgresError as stranger:
@@ -334,6 +335,11 @@ class Connection(asyncio.Protocol):
                 self.sessions.logins.refused(error, self.attempt)
             self._write_last(error)
 
+    def _count_abandoned(self) -> None:
+        """The client has gone. It has abandoned its session unless a Terminate still waits in the queue."""
+        if self.conversation is not None and not any(kind == frontend.TERMINATE for kind, _ in self._messages):
+            self.conversation.session.counts.sessions_abandoned += 1
+
     async def _close_session(self) -> None:
         if self.conversation is not None:
             await self.conversation.close()
@@ -341,6 +347,11 @@ class Connection(asyncio.Protocol):
     def _write_last(self, error: DatabaseError) -> None:
         """Tell why the connection ends, behind all answers."""
         if self.conversation is not None:
+            counts = self.conversation.session.counts
+            if error.sqlstate == "57P01":
+                counts.sessions_killed += 1
+            else:
+                counts.sessions_fatal += 1
             self.conversation.output.end(error)
         else:
             self.write(backend.error_response(error, severity="FATAL"))

@@ -114,7 +114,7 @@ class Conversation:
     # ------------------------------------------------------------ the loop
 
     async def run(self) -> None:
-        """Serve until the client leaves."""
+        """Serve until the client says that it leaves. Raises: Closed if it goes without a word."""
         output = self.output
         self._greet()
         next_message = self._connection.next_message
@@ -138,7 +138,7 @@ class Conversation:
             if self._connection.terminated is not None:
                 raise self._connection.terminated
             if self._connection.lost:
-                return
+                raise Closed
             # A driver takes a COMMIT for failed unless the Sync behind it is answered too.
             if self.ending and self.at_rest and not (kind == EXECUTE and self._connection.coming):
                 raise shutdown_error()

@@ -20,6 +20,7 @@ FOR_SUPERUSERS: Final = {
     "pg_authid",
     "pg_file_settings",
     "pg_hba_file_rules",
+    "pg_ident_file_mappings",
     "pg_largeobject",
     "pg_replication_origin",
     "pg_replication_origin_status",

@@ -144,3 +144,9 @@ async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
         raise
     await transaction.commit()
     return key
+
+
+async def system_identifier(coordinator: Coordinator, *, writes: bool) -> int:
+    """A number that all nodes of a cluster share, and no other cluster. It tells nothing of the key that it is from."""
+    key = await login_key(coordinator, writes=writes)
+    return int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.replication.positions import Applied, Receiving
     from shardforge.sql.catalog.replication.slots import Sending, Slot
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
+    from shardforge.telemetry.counters import LogTotals
 
 
 class Activity(NamedTuple):
@@ -48,6 +49,23 @@ class Activity(NamedTuple):
     ssl_cipher: str | None = None
     awaited_lock: str | None = None
     """The kind of lock that it waits for, by PostgreSQL's name of the wait event."""
+
+
+class Details(NamedTuple):
+    """What processes of the release before do not tell of a session."""
+
+    holder: int | None = None
+    """The number of its transaction, if that holds old row versions back."""
+    key_bits: int | None = None
+    """The strength of its TLS."""
+
+
+class ListedFile(NamedTuple):
+    """A file, with the time of its last change in microseconds since 1970."""
+
+    name: str
+    size: int
+    changed_us: int
 
 
 class Setting(NamedTuple):
@@ -104,15 +122,34 @@ class AdvisoryLock(NamedTuple):
     granted: bool
 
 
-class DatabaseMetrics(NamedTuple):
-    """The metrics that pg_stat_database shows of one database, since the node began to serve."""
+class SessionMetrics(NamedTuple):
+    """What the sessions of a database have met. The fields are those of `DatabaseCounts`."""
 
-    committed: int
-    rolled_back: int
-    rows_read: int
-    inserted: int
-    updated: int
-    deleted: int
+    deadlocks: int = 0
+    damaged_reads: int = 0
+    last_damage_us: int = 0
+    temp_files: int = 0
+    temp_bytes: int = 0
+    sessions: int = 0
+    sessions_abandoned: int = 0
+    sessions_fatal: int = 0
+    sessions_killed: int = 0
+    session_us: int = 0
+    active_us: int = 0
+    idle_in_transaction_us: int = 0
+    reset_us: int = 0
+
+
+class DatabaseMetrics(NamedTuple):
+    """The metrics that pg_stat_database shows of one database, since the node began to serve or the last reset."""
+
+    committed: int = 0
+    rolled_back: int = 0
+    rows_read: int = 0
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    sessions: SessionMetrics = SessionMetrics()
 
 
 class TableMetrics(NamedTuple):
@@ -160,6 +197,13 @@ class VirtualContext(Protocol):
     def applied(self, subscription: int) -> Applied: ...
     def subscribed(self, subscription: int) -> Mapping[int, int | None]: ...
     def activity(self) -> Iterable[Activity]: ...
+    def details(self) -> Mapping[int, Details]: ...
+    def log_totals(self) -> LogTotals: ...
+    def subscription_errors(self, subscription: int) -> int: ...
+    def reset_us(self, view: str) -> int:
+        """When a view was reset by that name of pg_stat_reset_shared, in microseconds since 1970; 0: never."""
+        ...
+
     def progress(self) -> Iterable[tuple[int, Progress]]:
         """(pid, how far its statement is) of those that the user may watch."""
         ...
@@ -241,6 +285,20 @@ Find = Callable[[VirtualContext, Collection[int] | None, Sequence[Wanted]], Iter
 """The rows that meet all conditions. It is told the relations that can have such rows, if they are known."""
 
 
+_ARRAY_TYPES: Final = {
+    71: 210,
+    75: 270,
+    81: 272,
+    83: 273,
+    1248: 10052,
+    2842: 10057,
+    2843: 10058,
+    4066: 10093,
+    6101: 10112,
+}
+"""The arrays over the row types whose oids PostgreSQL has fixed by hand. Any other comes just before its element."""
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class VirtualTable:
     """A catalog table or view: PostgreSQL's oid, columns, and a generator of its rows."""
@@ -255,6 +313,11 @@ class VirtualTable:
     type_oid: int = 0
     find: Find | None = None
     """The search among kept rows, if the table's rows follow from the catalog alone."""
+
+    @property
+    def array_type_oid(self) -> int:
+        """The oid of the array over its row type."""
+        return _ARRAY_TYPES.get(self.type_oid, self.type_oid - 1)
 
 
 SEQUENCE_COLUMNS: Final = (("last_value", 20), ("log_cnt", 20), ("is_called", 16))

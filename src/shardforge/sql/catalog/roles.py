@@ -20,10 +20,12 @@ if TYPE_CHECKING:
 READ_ALL_DATA: Final = 6181
 WRITE_ALL_DATA: Final = 6182
 DATABASE_OWNER: Final = 6171
+MONITOR: Final = 3373
+READ_ALL_SETTINGS: Final = 3374
 READ_ALL_STATS: Final = 3375
 CHECKPOINT: Final = 4544
 MAINTAIN_ALL: Final = 6337
-_MONITOR: Final = (3374, READ_ALL_STATS, 3377)
+_MONITOR: Final = (READ_ALL_SETTINGS, READ_ALL_STATS, 3377)
 
 NEWER_ROLES: Final = {
     4550: ("pg_use_reserved_connections", 16),
@@ -41,8 +43,8 @@ PREDEFINED: Final[Mapping[int, Role]] = {
         (DATABASE_OWNER, "pg_database_owner", ()),
         (READ_ALL_DATA, "pg_read_all_data", ()),
         (WRITE_ALL_DATA, "pg_write_all_data", ()),
-        (3373, "pg_monitor", _MONITOR),
-        (3374, "pg_read_all_settings", ()),
+        (MONITOR, "pg_monitor", _MONITOR),
+        (READ_ALL_SETTINGS, "pg_read_all_settings", ()),
         (READ_ALL_STATS, "pg_read_all_stats", ()),
         (3377, "pg_stat_scan_tables", ()),
         (4569, "pg_read_server_files", ()),

@@ -196,7 +196,8 @@ class Keeper:
         for number, table in tables.items():
             counts = self._usage.counts.get(table.id)
             inserted = 0 if counts is None else counts.inserted
-            if table.temporary_session or inserted - self._looked.get(number, -AHEAD_ROWS) < AHEAD_ROWS // 2:
+            grown = abs(inserted - self._looked.get(number, -AHEAD_ROWS))  # pg_stat_reset lowers the counter
+            if table.temporary_session or grown < AHEAD_ROWS // 2:
                 continue
             self._looked[number] = inserted
             if self._copy.backlog(table) is None and await self._is_large(table):

@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/backend/utils/misc/guc.c (flatten_set_variable_args).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Protocol, cast
 
 from shardforge.errors import QueryError, unsupported
@@ -57,6 +58,13 @@ def stored_setting(ddl: Ddl, node: Node) -> tuple[str, str | None]:
         value = settings.show(name)
     known = pgdata.settings().get(name)
     return name if known is None else known.name, value
+
+
+def check_named_objects(ddl: Ddl, settings: Iterable[tuple[str, str]]) -> None:
+    """Raises: 22023 if a function's SET names a text search configuration that does not exist."""
+    for name, value in settings:
+        if name == "default_text_search_config":
+            ddl.ctx.settings.catalog.configuration_setting(value)
 
 
 def constant(node: Node) -> str:

@@ -24,7 +24,7 @@ from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.plan.nodes import Node
-from shardforge.storage.spill import SpillSpace
+from shardforge.storage.spill import CountedSpace, Spill, SpillSpace
 from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
@@ -122,7 +122,7 @@ class ExecContext:
         self.work_memory = work_memory
         self.large = large
         self.usage: Usage = Usage() if session is None else session.instance.usage
-        self.spill: SpillSpace = SpillSpace() if session is None else session.instance.spill
+        self.spill: Spill = SpillSpace() if session is None else CountedSpace(session.instance.spill, session.counts)
         self.budget: Budget = Budget() if session is None else session.instance.budget
         self.transaction: Transaction | None = None
         self.newest: Newest | None = None

@@ -17,7 +17,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.vector_search import VectorSearch
 from shardforge.storage.spill import SpillSpace
-from shardforge.telemetry.usage import Usage
+from shardforge.telemetry.usage import DatabaseCounts, Usage
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.triggers import Event
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 class ExecHost(Protocol):
     """A session, as the executor sees it (`Session`)."""
 
+    counts: DatabaseCounts
     overlay: CatalogSnapshot | None
     sequences: SequenceState
 

@@ -6,9 +6,11 @@ count, and a look-up by oid finds every row.
 The functions that PostgreSQL 16 to 18 added are the source `NEWER`. They lie in pg_catalog, but a name means one of
 them only if it means nothing else. So a program for 15 keeps its own `uuidv7`.
 
-The programs in `scripts/tables` of the repository wrote the TSV files beside this module. Each file is read on first
-use, and a row is parsed only when it is looked up. Fields have PostgreSQL's column names. The data says what exists in
-PostgreSQL, not what is implemented here.
+`handler_proc.tsv` has the functions of extensions that other catalog tables name, but that SQL cannot call.
+
+The programs in `scripts/tables` of the repository wrote the other TSV files beside this module. Each file is read on
+first use, and a row is parsed only when it is looked up. Fields have PostgreSQL's column names. The data says what
+exists in PostgreSQL, not what is implemented here.
 """
 
 from __future__ import annotations
@@ -188,6 +190,19 @@ class SettingRow(NamedTuple):
     short_desc: str
     span: str = ""
     """The versions of PostgreSQL that have it, for `releases.versions_in`."""
+
+
+class ForeignKeyRow(NamedTuple):
+    """A reference between two catalog tables."""
+
+    table: str
+    columns: tuple[str, ...]
+    target: str
+    target_columns: tuple[str, ...]
+    is_array: bool
+    """Whether the last column is an array of references."""
+    is_optional: bool
+    """Whether 0 stands for no reference."""
 
 
 Row = TypeVar("Row")
@@ -373,7 +388,7 @@ def _parse_type(line: str) -> TypeRow:
 
 @cache
 def _procs() -> _Lazy[ProcRow]:
-    return _Lazy(_parse_proc, "pg_proc", "newer_proc", "extension_proc")
+    return _Lazy(_parse_proc, "pg_proc", "newer_proc", "extension_proc", "handler_proc")
 
 
 @cache
@@ -495,3 +510,20 @@ def settings() -> dict[str, SettingRow]:
         f[0].lower(): SettingRow(f[0], f[1], f[2], f[3], f[4], tuple(filter(None, f[5].split(","))), *f[6:])
         for f in rows
     }
+
+
+@cache
+def setting_flags() -> dict[str, tuple[str, ...]]:
+    """The flags of the parameters of PostgreSQL 15 that have any, by their names in lower case."""
+    rows = (line.partition("\t") for line in _lines("setting_flags"))
+    return {name: tuple(flags.split(",")) for name, _, flags in rows}
+
+
+@cache
+def foreign_keys() -> tuple[ForeignKeyRow, ...]:
+    """The references between catalog tables."""
+    rows = (line.split("\t") for line in _lines("foreign_keys"))
+    return tuple(
+        ForeignKeyRow(f[0], tuple(f[1].split(",")), f[2], tuple(f[3].split(",")), f[4] == "t", f[5] == "t")
+        for f in rows
+    )

@@ -5,13 +5,12 @@ Source: PostgreSQL 15, chapter 55.4; src/backend/replication/repl_gram.y. The tw
 
 from __future__ import annotations
 
-import hashlib
 import re
 from typing import Final
 
 from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.ids import Timestamp
-from shardforge.sql.catalog.passwords import login_key
+from shardforge.sql.catalog.passwords import system_identifier
 from shardforge.sql.replication import pauses
 from shardforge.sql.replication.decoder import Decoder
 from shardforge.sql.replication.options import TEXT_MAX, is_on, options_of
@@ -92,8 +91,7 @@ async def run(session: TransactionControl, text: str) -> Outcome | Sender:
     words = _Words(text)
     if words.take("IDENTIFY_SYSTEM"):
         words.options()
-        key = await login_key(session.coordinator, writes=session.stale is None)
-        system = int.from_bytes(hashlib.sha256(b"system" + key).digest()[:8]) >> 1
+        system = await system_identifier(session.coordinator, writes=session.stale is None)
         stale = session.coordinator.stale
         now = await session.coordinator.oracle.next() if stale is None else stale.closed
         row = str(system), 1, lsn_text(now), session.database

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
+from shardforge.errors import DatabaseError
 from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -29,6 +30,7 @@ class Host(Protocol):
     routines: Any
     channels: Any
 
+    def count_failure(self, error: DatabaseError) -> None: ...
     @property
     def runs_python(self) -> bool: ...
     @property

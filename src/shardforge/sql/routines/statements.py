@@ -114,6 +114,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
             raise error
         finally:
             error = None  # its traceback holds this call
+    host.count_failure(error)
     error.__traceback__ = None  # it holds all that the block used
     frame.values[statement.state_slot] = error.sqlstate
     frame.values[statement.state_slot + 1] = error.message

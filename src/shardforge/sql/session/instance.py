@@ -21,6 +21,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.functions.host import Decoding, Slots
 from shardforge.sql.routines.calls import Bodies
+from shardforge.sql.session.cluster.logs import Logs
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process import Process
@@ -31,7 +32,7 @@ from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry.counters import Telemetry
-from shardforge.telemetry.usage import Usage
+from shardforge.telemetry.usage import DatabaseCounts, Usage
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.membership import Membership
 
@@ -108,6 +109,8 @@ class Instance:
     renewer: Renewer | None = None
     """The background work on statistics."""
     upstreams: Upstreams | None = None
+    logs: Logs | None = None
+    """The Raft logs of this process. An instance for stale reads does not show them."""
     receiving: dict[int, Receiving] = field(default_factory=dict)
     """The workers of subscriptions in this process, while they are connected or try to be."""
     attempts: dict[int, Attempts] = field(default_factory=dict)
@@ -135,6 +138,15 @@ class Instance:
     def is_stale(self) -> bool:
         """Whether nothing is written here, and what is read may be older than what was committed."""
         return self.stale_store is not None
+
+    def counts_of(self, database_id: int) -> DatabaseCounts:
+        """The counters of a database. Whenever one is new, those of dropped databases are forgotten."""
+        known = self.telemetry.databases
+        if database_id not in known:
+            for gone in [] if self.is_stale else [oid for oid in known if self.catalog.snapshot_of(oid) is None]:
+                del known[gone]
+            known[database_id] = DatabaseCounts()
+        return known[database_id]
 
     def sizes(self, snapshot: CatalogSnapshot) -> Sizes:
         """How many bytes things take."""
@@ -183,12 +195,16 @@ class Instance:
             session.settings.force("lc_collate", database.collate)
         self.sessions[session.process_id] = session
         self.telemetry.count_connections(1)
+        if session.origin.host:
+            session.counts.sessions += 1
 
     def remove(self, session: Process) -> None:
         """A session has ended."""
         if self.sessions.get(session.process_id) is session:
             del self.sessions[session.process_id]
             self.telemetry.count_connections(-1)
+            if session.origin.host:
+                session.counts.session_us += session.counts.time_since(session.started_us, self.clock.wall_us())
             waiting, self.ends_awaited = self.ends_awaited, []
             for waiter in waiting:
                 if not waiter.done():

@@ -20,6 +20,7 @@ from shardforge.sql.catalog.relations import (
     AdvisoryLock,
     AnalysisMetrics,
     DatabaseMetrics,
+    Details,
     RowLock,
     TableMetrics,
 )
@@ -33,15 +34,16 @@ from shardforge.sql.catalog.replication.positions import (
 from shardforge.sql.catalog.replication.slots import Sending, Slot, all_slots
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.session.cluster.activity import COUNTERS, DOING, PROGRESSING, RECEIVING, SENDING, Counters
+from shardforge.sql.session.cluster.activity import DETAILS, DOING, PROGRESSING, RECEIVING, SENDING
 from shardforge.sql.session.cluster.lock_view import LockView
+from shardforge.sql.session.cluster.statistics import Reading
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.resources.large_objects import LargeObjects
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.sql.virtual.few_relations import FewRelations
-from shardforge.telemetry.usage import Counts
+from shardforge.telemetry.counters import LogTotals
 
 
 def _hidden(other: Activity) -> Activity:
@@ -59,7 +61,7 @@ class Introspection:
         self._positions: dict[int, Position] = {}
         self._table_activity: dict[int, TableActivity] | None = None
         self._large_objects: list[LargeObject] | None = None
-        self._all_counters: list[Counters] = []
+        self._counters = Reading(session.instance)
         self._lock_view: LockView | None = None
         self._snapshot: CatalogSnapshot | None = None
         self.wanted: tuple[str, frozenset[Any]] | None = None
@@ -105,6 +107,11 @@ class Introspection:
             for other, txn in doing.sessions:
                 watched = self.session.may_watch(other.user)
                 yield other._replace(awaited_lock=waits.get(txn)) if watched else _hidden(other)
+
+    def details(self) -> dict[int, Details]:
+        """Return more about the sessions, by their process ids."""
+        found = wait_here(DETAILS.ask_all(self.session.instance, None))
+        return {pid: one for process in found for pid, one in process.items()}
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
         """Yield the progress of COPY and of index builds, for the sessions that the user may watch."""
@@ -163,35 +170,30 @@ class Introspection:
         """When the node started, in microseconds since 2000."""
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
 
-    def _counters(self) -> list[Counters]:
-        """Return the counters of all processes. They are fetched once for a statement."""
-        if not self._all_counters:
-            self._all_counters += wait_here(COUNTERS.ask_all(self.session.instance, None))
-        return self._all_counters
+    def log_totals(self) -> LogTotals:
+        """What all replicas have written to their Raft logs."""
+        return self._counters.log()
 
-    def _counts(self, *oids: int) -> list[int]:
-        """Add up the counters of these tables or indexes over all processes, in the order of `Counts.values`."""
-        found = [one.relations[oid] for one in self._counters() for oid in oids if oid in one.relations]
-        return [sum(column) for column in zip(Counts().values(), *found, strict=True)]
+    def reset_us(self, view: str) -> int:
+        """When a view of the whole cluster was last reset, in microseconds since 1970; 0: never."""
+        return self._counters.reset_us(view)
+
+    def subscription_errors(self, subscription: int) -> int:
+        """How many attempts of a subscription's worker have failed."""
+        return self._counters.subscription_errors(subscription)
 
     def database_metrics(self, name: str) -> DatabaseMetrics:
         """The usage counters of a database."""
-        instance = self.session.instance
-        tables = [table.id for table in instance.catalog.current(name).tables()]
-        used = [index.id for table in instance.catalog.current(name).tables() for index in table.indexes]
-        _, _, inserted, updated, deleted = self._counts(*tables)
-        return DatabaseMetrics(
-            sum(one.committed.get(name, 0) for one in self._counters()),
-            sum(one.rolled_back.get(name, 0) for one in self._counters()),
-            self._counts(*tables, *used)[1],
-            inserted,
-            updated,
-            deleted,
-        )
+        catalog, counters = self.session.instance.catalog.current(name), self._counters
+        tables = [table.id for table in catalog.tables()]
+        used = [index.id for table in catalog.tables() for index in table.indexes]
+        _, _, inserted, updated, deleted = counters.relations(*tables)
+        rows_read, sessions = counters.relations(*tables, *used)[1], counters.sessions(catalog.database.id)
+        return DatabaseMetrics(*counters.transactions(name), rows_read, inserted, updated, deleted, sessions)
 
     def table_metrics(self, table: Table) -> TableMetrics:
         """The usage counters of a table, and how many rows it has."""
-        scans, rows_read, inserted, updated, deleted = self._counts(table.id)
+        scans, rows_read, inserted, updated, deleted = self._counters.relations(table.id)
         live, dead = self.session.instance.sizes(self.snapshot).rows(table)
         return TableMetrics(scans, rows_read, inserted, updated, deleted, live, dead)
 
@@ -210,7 +212,7 @@ class Introspection:
 
     def index_scans(self, index: Index) -> tuple[int, int]:
         """How often an index was used, and how many rows it found."""
-        scans, rows_read, *_ = self._counts(index.id)
+        scans, rows_read, *_ = self._counters.relations(index.id)
         return scans, rows_read
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:

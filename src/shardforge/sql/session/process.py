@@ -12,6 +12,7 @@ from shardforge.sql.catalog.replication.slots import Sending
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.session.settings.values import Settings
+from shardforge.telemetry.usage import DatabaseCounts
 from shardforge.txn.coordinator import Transaction
 
 UNIX_EPOCH_TO_2000_US: Final = 946_684_800_000_000
@@ -30,6 +31,8 @@ class Origin(NamedTuple):
     """The name in the client's certificate, if it has shown a valid one."""
     system_user: str | None = None
     """The method of the login and the identity that it has proved; None for a client that was trusted."""
+    cipher: tuple[str, str, int] | None = None
+    """The cipher of its TLS, the version of that, and the bits of its key."""
 
 
 NO_ORIGIN: Final = Origin()
@@ -53,12 +56,22 @@ class Process:
     """The identity of a session, its present activity, and its locks."""
 
     def __init__(
-        self, process_id: int, user: str, database: str, secret: bytes, origin: Origin, settings: Settings, now_us: int
+        self,
+        process_id: int,
+        user: str,
+        database: str,
+        secret: bytes,
+        origin: Origin,
+        settings: Settings,
+        counts: DatabaseCounts,
+        now_us: int,
     ) -> None:
         self.process_id = process_id
         self.user, self.database = user, database
         self.secret, self.origin = secret, origin
         self.settings = settings
+        self.counts = counts
+        """The counters of its database in this process."""
         self.status, self.state, self.query = "I", "idle", ""
         self.in_script = False
         """Whether the statement is one of several in a text, which share a transaction."""
@@ -100,6 +113,11 @@ class Process:
     def open_transaction(self) -> Transaction | None:
         """The transaction, if one is under way."""
         return self._transaction
+
+    def worked(self, elapsed_us: int) -> None:
+        """A statement has ended after so much time. Its caller has measured that, so no clock is read again."""
+        self.counts.active_us += elapsed_us
+        self.state_us += elapsed_us
 
     def advisory_modes(self, key: bytes) -> list[bool]:
         """The ways in which an advisory lock is held: shared (True), exclusively, or both."""

@@ -23,6 +23,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.yielding import preemptible, takes_long
 from shardforge.sql.bind.environment import BindEnvironment, Variables
+from shardforge.sql.catalog.passwords import system_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
@@ -148,6 +149,10 @@ class Session(TransactionControl):
             raise QueryError("cannot export a snapshot from a subtransaction", "25001")
         return shared_snapshots.export(self, await self.transaction().read_timestamp())
 
+    async def system_identifier(self) -> int:
+        """The number by which tools tell clusters apart."""
+        return await system_identifier(self.coordinator, writes=self.stale is None)
+
     async def restore_statistics(self, arguments: list[tuple[int, Any]], *, of_column: bool) -> bool:
         """Carry out pg_restore_attribute_stats or pg_restore_relation_stats."""
         if self.read_only:
@@ -163,7 +168,10 @@ class Session(TransactionControl):
 
         Between two transactions, the session also adopts the changes of the node's configuration.
         """
-        self.statement_us = self.state_us = self.instance.clock.wall_us()
+        now_us = self.instance.clock.wall_us()
+        if self.status != "I" and self.state != "active" and now_us > self.state_us:
+            self.counts.idle_in_transaction_us += now_us - self.state_us
+        self.statement_us = self.state_us = now_us
         if self.status == "I" and self._transaction is None:
             if not self.keeps_time:
                 self.set_transaction_time(self.statement_us)
@@ -251,7 +259,11 @@ class Session(TransactionControl):
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Row], str]:
         """Run one statement to its end, and commit it unless a block is open. The embedded mode and the node use it."""
         self.begin_statement(text)
-        result = await undone_by(preemptible(self._execute(text, params)), self.fail)
+        try:
+            result = await undone_by(preemptible(self._execute(text, params)), self.fail)
+        except DatabaseError as error:
+            self.count_failure(error)
+            raise
         self.state = "idle"
         return result
 

@@ -23,6 +23,7 @@ from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.statements import Statements
+from shardforge.sql.session.cluster.statistics import Statistics
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
@@ -60,9 +61,11 @@ class SessionState(Process):
         origin: Origin,
         settings: Settings,
     ) -> None:
-        super().__init__(process_id, user, database, secret, origin, settings, instance.clock.wall_us())
+        database_id = instance.catalog.current(database).database.id
+        counts = instance.counts_of(database_id)
+        super().__init__(process_id, user, database, secret, origin, settings, counts, instance.clock.wall_us())
         self.instance = instance
-        self.database_id = instance.catalog.current(database).database.id
+        self.database_id = database_id
         """A later database of the same name is another one."""
         self.has_lasting_effects = False
         """Whether the statement has done what no rollback undoes: it has committed, or changed a session's lock."""
@@ -74,6 +77,7 @@ class SessionState(Process):
         """Whether notices are dropped. They cannot be taken back later: a statement sends them when it waits."""
         self.backends = Backends(instance)
         self.statements = Statements(instance)
+        self.statistics = Statistics(instance)
         self.config_changes = instance.live.changes
         """The state of the configuration that its defaults are from."""
         self._modes = settings.modes
@@ -117,6 +121,10 @@ class SessionState(Process):
     def access(self) -> Access | None:
         """The limits of the current user; None: there are none."""
         return self.names().access
+
+    def count_failure(self, error: DatabaseError) -> None:
+        """Count an error for pg_stat_database. Whoever ends its way calls this: the protocol, or a handler."""
+        self.counts.count_failure(error.sqlstate, self.instance.clock.wall_us())
 
     def may_watch(self, user: str) -> bool:
         """Whether the current user may see what another role's sessions do."""

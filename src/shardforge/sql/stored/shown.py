@@ -68,7 +68,7 @@ class Reader:
             return UNNAMED if domain is None else user_type_name(domain, catalog, self.search_path) + "[]" * (oid % 2)
         if oid not in ROW_OIDS and (find_type(oid) is not None or oid == 0):
             return visible_types(format_type(oid, typmod), catalog, self.search_path)
-        relation = catalog.parts.row_types.get(oid)
+        relation = catalog.parts.row_types.get(oid) or catalog.catalog_table_of(oid)
         return UNNAMED if relation is None else self.relation_name(relation) + "[]" * (oid != relation.type_oid)
 
     def schema_of(self, oid: int, schema_id: int) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardforge.sql.catalog.relations import Setting, VirtualContext
+from shardforge.sql.catalog.relations import Details, Setting, VirtualContext
 from shardforge.sql.functions.system.system_columns import xid_of
 from shardforge.sql.types.datetime.timezone import NamedZone, abbreviations_at, find_zone, zone_names
 from shardforge.sql.types.network import client_address
@@ -29,7 +29,9 @@ _ROW_MODES = ("AccessShareLock", "RowShareLock", "ExclusiveLock", "AccessExclusi
 def pg_stat_activity(ctx: VirtualContext) -> Iterator[Record]:
     """One row per connection."""
     databases = {d.name: d.id for d in ctx.snapshot.databases()}
+    details = ctx.details()
     for a in ctx.activity():
+        holder = None if a.state is None else details.get(a.pid, Details()).holder
         role = ctx.snapshot.role_named(a.user)
         idle = a.state not in (None, "active") and not a.awaited_lock
         yield {
@@ -50,6 +52,7 @@ def pg_stat_activity(ctx: VirtualContext) -> Iterator[Record]:
             "state": a.state,
             "query": a.query,
             "backend_xid": None if a.number is None else xid_of(a.number),
+            "backend_xmin": None if holder is None else xid_of(holder),
             "backend_type": "client backend",
         }
 
@@ -57,8 +60,10 @@ def pg_stat_activity(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_stat_ssl")
 def pg_stat_ssl(ctx: VirtualContext) -> Iterator[Record]:
     """Whether each connection is encrypted."""
+    details = ctx.details()
     for a in ctx.activity():
-        yield {"pid": a.pid, "ssl": a.ssl, "version": a.ssl_version, "cipher": a.ssl_cipher}
+        bits = details.get(a.pid, Details()).key_bits if a.ssl else None
+        yield {"pid": a.pid, "ssl": a.ssl, "version": a.ssl_version, "cipher": a.ssl_cipher, "bits": bits}
 
 
 @rows_of("pg_stat_gssapi")
@@ -115,7 +120,8 @@ def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
 def pg_settings(ctx: VirtualContext) -> Iterator[Record]:
     """The session's parameters."""
     for setting in ctx.settings.all():
-        changed = "session" if setting.value != setting.reset else "user"
+        given_by = "configuration file" if setting.read_only else "user"
+        changed = "session" if setting.value != setting.reset else given_by
         yield {
             "name": setting.name,
             "setting": setting.value,

@@ -92,7 +92,8 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
                     yield _depends(CLASS, relation.id, TYPE, used, "n", sub=column.id)
                 if own_oid(column.collation):
                     yield _depends(CLASS, relation.id, COLLATION, own_oid(column.collation), "n", sub=column.id)
-            yield _depends(TYPE, relation.type_oid, CLASS, relation.id, "i")
+            if relation.type_oid:
+                yield _depends(TYPE, relation.type_oid, CLASS, relation.id, "i")
     for relation, view in ctx.snapshot.queries():
         rule = rewrite_oid(relation.id)
         yield _depends(REWRITE, rule, CLASS, relation.id, "i")

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, lines_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 
 LANGUAGES: Final = (
@@ -23,14 +23,34 @@ LANGUAGES: Final = (
     (13, "c", False, False, (0, 0, 2247)),
     (14, "sql", False, True, (0, 0, 2248)),
     (13563, "plpgsql", True, True, (13560, 13561, 13562)),
-    (13564, "python", True, False, (13565, 13566, 13567)),
+    (13564, "python", True, False, (0, 0, 0)),
 )
 """Oid, name, whether it is procedural and trusted, and the oids of its handler, inline handler and validator."""
 
 
 @cache
 def _procs() -> tuple[Record, ...]:
-    return _procs_of("")
+    traits = {int(oid): _traits(*fields) for oid, *fields in lines_of("proc_traits")}
+    return tuple(record | traits.get(record["oid"], {}) for record in _procs_of(""))
+
+
+def _traits(cost: str, rows: str, support: str, leakproof: str, parallel: str, library: str, body: str) -> Record:
+    """What PostgreSQL's catalog says of one of its functions, besides what the binder needs."""
+    return {
+        "procost": float(cost),
+        "prorows": float(rows),
+        "prosupport": int(support),
+        "proleakproof": leakproof == "t",
+        "proparallel": parallel,
+        "probin": library or None,
+        "prosqlbody": body or None,
+    }
+
+
+@cache
+def _estimators() -> dict[int, tuple[int, int]]:
+    """The functions by which PostgreSQL estimates the selectivity of its operators, in restrictions and in joins."""
+    return {int(oid): (int(restrict), int(join)) for oid, restrict, join in lines_of("operator_estimators")}
 
 
 @cache
@@ -164,6 +184,7 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
         found += [(o, extension.schema_id, extension.owner) for o in pgdata.operators(extension.name)]
     found += [(operator_row(known, own), own.schema_id, own.owner) for known, own in ctx.snapshot.routines.operators()]
     for o, schema, owner in found:
+        restrict, join = _estimators().get(o.oid, (0, 0))
         yield {
             "oid": o.oid,
             "oprname": o.oprname,
@@ -178,8 +199,8 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
             "oprcom": o.oprcom,
             "oprnegate": o.oprnegate,
             "oprcode": o.oprcode,
-            "oprrest": 0,
-            "oprjoin": 0,
+            "oprrest": restrict,
+            "oprjoin": join,
         }
 
 

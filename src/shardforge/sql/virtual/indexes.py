@@ -15,6 +15,7 @@ from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of, lines_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
+from shardforge.sql.virtual.types import function_named
 
 METHODS: Final = (
     (2, "heap", 3, "t"),
@@ -25,6 +26,8 @@ METHODS: Final = (
     (4000, "spgist", 334, "i"),
     (3580, "brin", 335, "i"),
 )
+_HANDLERS: Final = {"ivfflat": "ivfflathandler", "hnsw": "hnswhandler", "bloom": "blhandler"}
+"""The functions of the access methods that extensions bring."""
 
 
 def vector(values: list[int]) -> Array:
@@ -86,8 +89,8 @@ def _index(table: Table, index: Index) -> Record:
 @rows_of("pg_am")
 def pg_am(ctx: VirtualContext) -> Iterator[Record]:
     """Access methods by PostgreSQL's names; CREATE INDEX says which are supported."""
-    there = ctx.snapshot.extensions.named
-    own = [(ACCESS_METHODS[name], name, 0, "i") for name, source in OF_EXTENSIONS.items() if there(source) is not None]
+    names = [name for name, source in OF_EXTENSIONS.items() if ctx.snapshot.extensions.named(source) is not None]
+    own = [(ACCESS_METHODS[name], name, function_named(_HANDLERS[name]), "i") for name in names]
     for oid, name, handler, kind in (*METHODS, *own):
         yield {"oid": oid, "amname": name, "amhandler": handler, "amtype": kind}
 

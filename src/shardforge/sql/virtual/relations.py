@@ -66,6 +66,15 @@ SEARCH_TEMPLATE: Final = 3764
 EXTENDED_STATISTICS: Final = 3381
 _C: Final = 950
 """The collation of the texts in catalog tables."""
+_GLOBAL: Final = 1664
+_SHARED: Final = frozenset(
+    {
+        *("pg_auth_members", "pg_authid", "pg_database", "pg_db_role_setting", "pg_parameter_acl"),
+        *("pg_replication_origin", "pg_shdepend", "pg_shdescription", "pg_shseclabel", "pg_subscription"),
+        "pg_tablespace",
+    }
+)
+"""The catalog tables that all databases share. PostgreSQL keeps them in the tablespace pg_global."""
 HEAP, BTREE, HASH = 2, 403, 405
 TABLES: Final[dict[type, int]] = {
     Collation: COLLATION,
@@ -145,6 +154,8 @@ def _system_classes(version: int) -> tuple[Record, ...]:
             relkind=t.kind,
             relnatts=len(t.columns),
             relfilenode=0,
+            relisshared=t.name in _SHARED,
+            reltablespace=_GLOBAL if t.name in _SHARED else 0,
             relhasrules=t.kind == "v",
         )
         for t in all_tables(version).values()

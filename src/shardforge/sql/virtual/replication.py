@@ -105,6 +105,7 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
 def pg_stat_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each slot. Nothing is spilled or streamed before its commit, and the totals are not counted."""
     never = {f"{what}_{unit}": 0 for what in ("spill", "stream") for unit in ("txns", "count", "bytes")}
+    never |= {"total_txns": 0, "total_bytes": 0}
     return ({"slot_name": slot["slot_name"], **never} for slot in pg_replication_slots(ctx))
 
 
@@ -139,7 +140,8 @@ def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
 # ---- subscriptions -------------------------------------------------------------------------------
 
 
-def _subscriptions(ctx: VirtualContext) -> list[Subscription]:
+def subscriptions(ctx: VirtualContext) -> list[Subscription]:
+    """The subscriptions of the database, by oid."""
     return sorted((one for one in ctx.snapshot.objects if isinstance(one, Subscription)), key=lambda one: one.id)
 
 
@@ -147,7 +149,7 @@ def _subscriptions(ctx: VirtualContext) -> list[Subscription]:
 def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each subscription of this database. Only superusers see the source, and nobody its password."""
     as_letter = ctx.snapshot.database.postgresql_version >= 16
-    for found in _subscriptions(ctx):
+    for found in subscriptions(ctx):
         yield {
             "oid": found.id,
             "subdbid": ctx.snapshot.database.id,
@@ -174,7 +176,7 @@ def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
 def pg_subscription_rel(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each table of a subscription: 'i' to be copied, 'd' being copied, 'r' ready."""
     copying = {(one.subscription, table) for one in ctx.receiving() for table in one.copying}
-    for found in _subscriptions(ctx):
+    for found in subscriptions(ctx):
         for table, copied in ctx.subscribed(found.id).items():
             if ctx.snapshot.table_by_id(table) is not None:
                 state = "r" if copied is not None else "d" if (found.id, table) in copying else "i"
@@ -185,7 +187,7 @@ def pg_subscription_rel(ctx: VirtualContext) -> Iterator[Record]:
 def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each subscription, with two columns that PostgreSQL lacks: `lag` and `last_error`."""
     workers = {one.subscription: one for one in ctx.receiving()}
-    for found in _subscriptions(ctx):
+    for found in subscriptions(ctx):
         known: Record = {"subid": found.id, "subname": found.name}
         known["last_error"] = ctx.applied(found.id).error if ctx.access is None else None  # it may quote a row
         if (one := workers.get(found.id)) is None:

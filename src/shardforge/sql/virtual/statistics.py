@@ -1,28 +1,49 @@
-"""pg_stat_database, pg_stat_*_tables, pg_stat_*_indexes and pg_statio_*: what was done since the node began to serve.
+"""pg_stat_database, pg_stat_*_tables, pg_stat_*_indexes, pg_statio_* and pg_stat_wal: what all nodes have done.
 
-Caches work for a whole node, not for a table, so what PostgreSQL counts in blocks is NULL.
+A counter is 0 where ShardForge has nothing like the thing counted, and never NULL: exporters drop a row with a NULL.
+Caches work for a whole node, not for a table, so all that PostgreSQL counts in blocks is 0.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from decimal import Decimal
+from typing import Final
 
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
+from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.virtual.base import Record, rows_of
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
+from shardforge.sql.virtual.replication import subscriptions
+
+_ZEROS: Final = {oids.INT4: 0, oids.INT8: 0, oids.FLOAT8: 0.0}
+
+
+def _zeros(ctx: VirtualContext, view: str) -> Record:
+    """A 0 for each counter of a view."""
+    return {
+        c.name: _ZEROS[c.type_oid] for c in ctx.snapshot.virtual["pg_catalog", view].columns if c.type_oid in _ZEROS
+    }
+
+
+def _counted_since(ctx: VirtualContext, reset_us: int) -> int:
+    return reset_us - UNIX_EPOCH_TO_2000_US if reset_us else ctx.started_us
 
 
 @rows_of("pg_stat_database")
 def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
-    """Sessions, transactions and rows of each database. Nothing is written to temporary files."""
-    connected = Counter(session.database for session in ctx.activity())
+    """Sessions, transactions and rows of each database. The first row is PostgreSQL's for the shared catalogs."""
+    connected, zeros = Counter(session.database for session in ctx.activity()), _zeros(ctx, "pg_stat_database")
+    yield {**zeros, "datid": 0, "stats_reset": ctx.started_us}
     for database in ctx.snapshot.databases():
         metrics = ctx.database_metrics(database.name)
+        met = metrics.sessions
         yield {
+            **zeros,
             "datid": database.id,
             "datname": database.name,
             "numbackends": connected[database.name],
@@ -33,14 +54,19 @@ def pg_stat_database(ctx: VirtualContext) -> Iterator[Record]:
             "tup_inserted": metrics.inserted,
             "tup_updated": metrics.updated,
             "tup_deleted": metrics.deleted,
-            "conflicts": 0,
-            "parallel_workers_to_launch": 0,
-            "parallel_workers_launched": 0,
-            "temp_files": 0,
-            "temp_bytes": 0,
-            "blk_read_time": 0.0,
-            "blk_write_time": 0.0,
-            "stats_reset": ctx.started_us,
+            "temp_files": met.temp_files,
+            "temp_bytes": met.temp_bytes,
+            "deadlocks": met.deadlocks,
+            "checksum_failures": met.damaged_reads,
+            "checksum_last_failure": met.last_damage_us - UNIX_EPOCH_TO_2000_US if met.damaged_reads else None,
+            "session_time": met.session_us / 1000,
+            "active_time": met.active_us / 1000,
+            "idle_in_transaction_time": met.idle_in_transaction_us / 1000,
+            "sessions": met.sessions,
+            "sessions_abandoned": met.sessions_abandoned,
+            "sessions_fatal": met.sessions_fatal,
+            "sessions_killed": met.sessions_killed,
+            "stats_reset": _counted_since(ctx, met.reset_us),
         }
 
 
@@ -56,11 +82,13 @@ def pg_stat_database_conflicts(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_stat_all_tables")
 def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
     """Scans, changes and rows of each table. Old versions are removed by themselves, without VACUUM."""
+    zeros = _zeros(ctx, "pg_stat_all_tables")
     for table in ctx.snapshot.tables():
         metrics = ctx.table_metrics(table)
         samples = ctx.analysis_metrics(table)
         used = [ctx.index_scans(index) for index in table.indexes]
         yield {
+            **zeros,
             "relid": table.id,
             "schemaname": schema_name(ctx, table.schema_id),
             "relname": table.name,
@@ -71,14 +99,8 @@ def pg_stat_tables(ctx: VirtualContext) -> Iterator[Record]:
             "n_tup_ins": metrics.inserted,
             "n_tup_upd": metrics.updated,
             "n_tup_del": metrics.deleted,
-            "n_tup_hot_upd": 0,
-            "n_tup_newpage_upd": 0,
             "n_live_tup": metrics.live,
             "n_dead_tup": metrics.dead,
-            "vacuum_count": 0,
-            "autovacuum_count": 0,
-            "total_vacuum_time": 0.0,
-            "total_autovacuum_time": 0.0,
             "n_mod_since_analyze": samples.mod_since_analyze,
             "last_analyze": samples.last_analyze_time,
             "last_autoanalyze": samples.last_autoanalyze_time,
@@ -115,8 +137,9 @@ def _indexes(ctx: VirtualContext) -> Iterator[tuple[Index, Record]]:
 @rows_of("pg_statio_all_tables")
 def pg_statio_tables(ctx: VirtualContext) -> Iterator[Record]:
     """The tables."""
+    zeros = _zeros(ctx, "pg_statio_all_tables")
     for table in ctx.snapshot.tables():
-        yield {"relid": table.id, "schemaname": schema_name(ctx, table.schema_id), "relname": table.name}
+        yield {**zeros, "relid": table.id, "schemaname": schema_name(ctx, table.schema_id), "relname": table.name}
 
 
 @rows_of("pg_statio_user_indexes")
@@ -124,7 +147,7 @@ def pg_statio_tables(ctx: VirtualContext) -> Iterator[Record]:
 def pg_statio_indexes(ctx: VirtualContext) -> Iterator[Record]:
     """The indexes."""
     for _, record in _indexes(ctx):
-        yield record
+        yield {**record, "idx_blks_read": 0, "idx_blks_hit": 0}
 
 
 @rows_of("pg_statio_user_sequences")
@@ -132,28 +155,57 @@ def pg_statio_indexes(ctx: VirtualContext) -> Iterator[Record]:
 def pg_statio_sequences(ctx: VirtualContext) -> Iterator[Record]:
     """The sequences."""
     for sequence in ctx.snapshot.sequences():
-        yield {"relid": sequence.id, "schemaname": schema_name(ctx, sequence.schema_id), "relname": sequence.name}
+        named = {"relid": sequence.id, "schemaname": schema_name(ctx, sequence.schema_id), "relname": sequence.name}
+        yield {**named, "blks_read": 0, "blks_hit": 0}
+
+
+def _shared(ctx: VirtualContext, name: str) -> Record:
+    """The row of a view of the whole cluster, with 0 for each counter. pg_stat_reset_shared knows it by `name`."""
+    return {**_zeros(ctx, f"pg_stat_{name}"), "stats_reset": _counted_since(ctx, ctx.reset_us(name))}
+
+
+@rows_of("pg_stat_wal")
+def pg_stat_wal(ctx: VirtualContext) -> Iterator[Record]:
+    """The Raft logs of all replicas. They have no images of pages, and no buffers that could fill up."""
+    log = ctx.log_totals()
+    yield {
+        **_shared(ctx, "wal"),
+        "wal_records": log.entries,
+        "wal_bytes": Decimal(log.size),
+        "wal_write": log.appends,
+        "wal_sync": log.syncs,
+        "wal_sync_time": log.sync_ns / 1e6,
+    }
 
 
 @rows_of("pg_stat_bgwriter")
 def pg_stat_bgwriter(ctx: VirtualContext) -> Iterator[Record]:
     """There are no shared buffers, so all counts are 0."""
-    yield _zeros(ctx, "pg_stat_bgwriter")
+    yield _shared(ctx, "bgwriter")
 
 
 @rows_of("pg_stat_checkpointer")
 def pg_stat_checkpointer(ctx: VirtualContext) -> Iterator[Record]:
     """There are no checkpoints, so all counts are 0: the log makes every commit durable."""
-    yield _zeros(ctx, "pg_stat_checkpointer")
-
-
-def _zeros(ctx: VirtualContext, view: str) -> Record:
-    columns = ctx.snapshot.virtual["pg_catalog", view].columns
-    zeros = {column.name: 0.0 if column.type_oid == oids.FLOAT8 else 0 for column in columns}
-    return {**zeros, "stats_reset": ctx.started_us}
+    yield _shared(ctx, "checkpointer")
 
 
 @rows_of("pg_stat_archiver")
 def pg_stat_archiver(ctx: VirtualContext) -> Iterator[Record]:
     """No log files are archived: `shardforge backup` reads from the running cluster."""
-    yield {"archived_count": 0, "failed_count": 0, "stats_reset": ctx.started_us}
+    yield _shared(ctx, "archiver")
+
+
+@rows_of("pg_stat_recovery_prefetch")
+def pg_stat_recovery_prefetch(ctx: VirtualContext) -> Iterator[Record]:
+    """No blocks are read ahead while a log is applied, so all counts are 0."""
+    yield _shared(ctx, "recovery_prefetch")
+
+
+@rows_of("pg_stat_subscription_stats")
+def pg_stat_subscription_stats(ctx: VirtualContext) -> Iterator[Record]:
+    """The failed attempts of each subscription. One worker copies and applies, so all count as errors of applying."""
+    zeros = _zeros(ctx, "pg_stat_subscription_stats")
+    for found in subscriptions(ctx):
+        errors = ctx.subscription_errors(found.id)
+        yield {**zeros, "subid": found.id, "subname": found.name, "apply_error_count": errors}

@@ -10,18 +10,18 @@ from typing import Final
 from shardforge.encoding.storedtypes import is_composite, multirange_of
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import NEWER, collatable, collation_oid
-from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, RangeType, Table, UserType, View
+from shardforge.sql.catalog.descriptors import SUPERUSER, CompositeType, Domain, Enum, RangeType, Table, UserType, View
 from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.object_names import objects
 from shardforge.sql.catalog.privileges import list_text
-from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.snapshot import PG_CATALOG
+from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
+from shardforge.sql.catalog.snapshot import PG_CATALOG, SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, rows_of
 from shardforge.sql.virtual.kept_rows import Printed
 
 _RANGES: Final = (
@@ -95,14 +95,18 @@ def _system_type(t: pgdata.TypeRow) -> Record:
     }
 
 
-def _row_type(relation: Table | View | CompositeType, *, array: bool) -> Record:
+def _row_type(relation: Table | View | CompositeType | VirtualTable, *, array: bool) -> Record:
+    if isinstance(relation, VirtualTable):
+        schema, owner = SYSTEM_SCHEMAS[relation.schema], SUPERUSER
+    else:
+        schema, owner = relation.schema_id, relation.owner
     oid, other = relation.type_oid, relation.array_type_oid
     name, prefix = relation.name, "array" if array else "record"
     return {
         "oid": other if array else oid,
         "typname": f"_{name}" if array else name,
-        "typnamespace": relation.schema_id,
-        "typowner": relation.owner,
+        "typnamespace": schema,
+        "typowner": owner,
         "typlen": -1,
         "typbyval": False,
         "typtype": "b" if array else "c",
@@ -274,8 +278,11 @@ def _float4(value: float) -> float:
 
 @kept_rows_of("pg_type")
 def pg_type(ctx: VirtualContext) -> Iterator[Record]:
-    """The types of PostgreSQL and of extensions."""
+    """The types of PostgreSQL and of extensions, and the row types of the catalog's own tables."""
     yield from _system_types()
+    for table in all_tables(ctx.snapshot.database.postgresql_version).values():
+        yield _row_type(table, array=False)
+        yield _row_type(table, array=True)
     for extension in ctx.snapshot.extensions:
         for row in _extension_types(extension.name):
             yield {**row, "typnamespace": extension.schema_id, "typowner": extension.owner}

@@ -18,7 +18,7 @@ from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.shard.leader.watches import Hint
-from shardforge.storage.spill import Piece, SpillFile, SpillSpace
+from shardforge.storage.spill import Piece, Spill, SpillFile
 from shardforge.txn.feeds import change_watcher
 
 BLOCK_HINTS: Final = 1024
@@ -59,7 +59,7 @@ class _Run:
 class Backlog:
     """The hints of one feed, in memory and in sorted runs on disk."""
 
-    def __init__(self, spill: SpillSpace) -> None:
+    def __init__(self, spill: Spill) -> None:
         self._spill = spill
         self._unsorted: list[Hint] = Pile()
         self._sorted: list[Hint] = Pile()

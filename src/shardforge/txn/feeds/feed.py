@@ -24,7 +24,7 @@ from shardforge.scheduler.yielding import each, run_preemptible, yield_now
 from shardforge.shard.calls.messages import ReadChanges
 from shardforge.shard.client.client import Shard, ShardClient, ask_all
 from shardforge.shard.leader.watches import Hint
-from shardforge.storage.spill import SpillSpace
+from shardforge.storage.spill import Spill
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.backlog import Backlog
 from shardforge.txn.feeds.change_watcher import ChangeWatcher, Keys
@@ -48,7 +48,7 @@ class Change(NamedTuple):
 class Feed:
     """The changes of some keys. Close it: until then, it keeps the versions from its position on."""
 
-    def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, spill: SpillSpace) -> None:
+    def __init__(self, coordinator: Coordinator, keys: Keys, since: Timestamp, spill: Spill) -> None:
         self.coordinator = coordinator
         self.position = since
         """Everything up to here has been handed out."""
@@ -59,9 +59,7 @@ class Feed:
         coordinator.snapshots.pin(since)
 
     @classmethod
-    async def open(
-        cls, coordinator: Coordinator, keys: Keys, spill: SpillSpace, since: Timestamp | None = None
-    ) -> Feed:
+    async def open(cls, coordinator: Coordinator, keys: Keys, spill: Spill, since: Timestamp | None = None) -> Feed:
         """The changes after a timestamp, which begin with a scan; None: after a moment within this call."""
         feed = cls(coordinator, keys, coordinator.oracle.last if since is None else since, spill)
         try:

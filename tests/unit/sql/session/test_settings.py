@@ -5,9 +5,14 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.session.settings.parameters import usable
+from shardforge.server.pgwire.connection import STARTUP_SECONDS_MAX
+from shardforge.sql import pgdata
+from shardforge.sql.session.cluster.activity import QUERY_CHARACTERS_MAX
+from shardforge.sql.session.settings.parameter_types import typed_value
+from shardforge.sql.session.settings.parameters import CONSTANTS, PARAMETERS, usable
 from shardforge.sql.session.settings.search_path import names_in
 from shardforge.sql.session.settings.values import Settings
+from shardforge.storage.wal.log import SEGMENT_SIZE
 from tests.inprocess import run, running_node, session_of
 
 
@@ -186,3 +191,20 @@ def test_a_session_begins_with_the_stored_values_that_it_can_use() -> None:
     settings = Settings(usable(stored))
     assert (settings.statement_timeout_ms, settings.datestyle, settings.extra_float_digits) == (300_000, "ISO, DMY", 1)
     assert settings.show("app.tenant") == "7"
+
+
+def test_each_parameter_of_postgresql_is_shown_with_a_value_of_its_type() -> None:
+    settings = Settings()
+    assert not CONSTANTS.keys() & PARAMETERS.keys()
+    assert CONSTANTS.keys() <= pgdata.settings().keys()
+    for name, row in pgdata.settings().items():
+        value = settings.show(name)
+        if name in CONSTANTS and not name.endswith(("_mode", "_permissions")):  # those are shown in octal
+            assert value in ("", *row.enumvals) or typed_value(row, value) == value, name
+
+
+def test_the_constants_that_state_facts_agree_with_the_code() -> None:
+    stated = {setting.name: setting.value for setting in Settings().all()}
+    assert int(stated["wal_segment_size"]) == SEGMENT_SIZE
+    assert int(stated["authentication_timeout"]) == STARTUP_SECONDS_MAX
+    assert int(stated["track_activity_query_size"]) == QUERY_CHARACTERS_MAX

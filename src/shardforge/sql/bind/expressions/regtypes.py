@@ -79,10 +79,20 @@ def _relation(shared: Shared, text: str) -> int:
 def _type(shared: Shared, text: str) -> int:
     from shardforge.sql.bind.typenames import written_type
 
+    node = parse_type_name(text)
     shared.silent += 1
     try:
-        found = written_type(shared, parse_type_name(text))
+        found = written_type(shared, node)
         return found.domain or found.oid
+    except QueryError as error:
+        if error.sqlstate != "42704" or shared.catalog is None:
+            raise
+        # The row type of a catalog table has a name and an oid, though no value can be cast to it.
+        names = [part["String"]["sval"] for part in node["names"]]
+        oid = shared.catalog.catalog_row_type(names, shared.env.search_path, array="arrayBounds" in node)
+        if not oid:
+            raise
+        return oid
     finally:
         shared.silent -= 1
 

@@ -341,6 +341,7 @@ def _regroup(select: Select) -> Regrouping:
     scope = select.scope
     regrouping = Regrouping(scope, select.keys.expressions, select.sets)
     for target in select.targets:
+        _note_origin(scope, target)  # afterwards it is a column of the groups
         target.expression = regrouping.target(target)
     if select.having is not None:
         select.having = regrouping.apply(select.having)
@@ -355,6 +356,14 @@ def _regroup(select: Select) -> Regrouping:
     return regrouping
 
 
+def _note_origin(scope: Scope, target: Target) -> None:
+    """Note the table's column that an entry of the select list is. Clients are told, and so is pg_rewrite."""
+    if isinstance(target.expression, ColumnRef):
+        owned = scope.own.get(target.expression.column)
+        if owned is not None:
+            target.origin = (owned.table, owned.attnum)
+
+
 def _top(select: Select, relation: Relation) -> Query:
     scope = select.scope
     shared = scope.shared
@@ -365,10 +374,7 @@ def _top(select: Select, relation: Relation) -> Query:
             shape = fields_of(shared, expression)
             if shape is not None:
                 shared.shapes[target.id] = shape
-        if isinstance(expression, ColumnRef):
-            owned = scope.own.get(expression.column)
-            if owned is not None:
-                target.origin = (owned.table, owned.attnum)
+        _note_origin(scope, target)
     outputs = tuple((t.id, t.expression) for t in select.targets if t.id is not None)
     if select.locks is not None:
         outputs += select.locks.passed_through()

@@ -31,7 +31,7 @@ from shardforge.sql.ddl.names import (
     strings,
 )
 from shardforge.sql.ddl.routines.uses import uses_of
-from shardforge.sql.ddl.set_clauses import stored_setting
+from shardforge.sql.ddl.set_clauses import check_named_objects, stored_setting
 from shardforge.sql.ddl.views.query import DependentViews, resolved_source
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.parse.options import options_by_name
@@ -283,6 +283,7 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
     else:
         routine = replace(routine, id=await ddl.new_oid())
     if ddl.ctx.checks_bodies and routine.aggregate is None:
+        check_named_objects(ddl, routine.settings)
         seen = environment(ddl)
         if not routine.standard_body:  # a body that is given as text may call itself
             seen.catalog = ddl.catalog.with_changes([ddl.change(routine)])

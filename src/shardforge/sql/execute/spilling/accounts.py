@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 from shardforge.sql.execute.spilling.sizes import size_of_rows
-from shardforge.storage.spill import SpillFile, SpillSpace
+from shardforge.storage.spill import Spill, SpillFile
 
 STEP_BYTES: Final = 1 << 20
 """The budget hears of memory in such steps, so it hears nothing of a small statement."""
@@ -23,7 +23,7 @@ WAIT_SECONDS: Final = 10.0
 class Allowance:
     """The memory of one statement, or of one cursor."""
 
-    def __init__(self, limit: int, budget: Budget, spill: SpillSpace) -> None:
+    def __init__(self, limit: int, budget: Budget, spill: Spill) -> None:
         self.limit = limit
         self.budget = budget
         self.spill = spill

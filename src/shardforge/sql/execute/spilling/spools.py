@@ -20,7 +20,7 @@ from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Spool
-from shardforge.storage.spill import SpillSpace
+from shardforge.storage.spill import Spill
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ class Spools:
 
     __slots__ = ("_accounts", "_allowance", "_budget", "_limit", "_open", "_spill")
 
-    def __init__(self, limit: int, budget: Budget, spill: SpillSpace) -> None:
+    def __init__(self, limit: int, budget: Budget, spill: Spill) -> None:
         self._limit = limit
         self._budget = budget
         self._spill = spill

@@ -10,8 +10,8 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any, Final
 
-from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, wait_here
+from shardforge.sql.catalog.guarded_functions import check_call
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
@@ -51,8 +51,7 @@ def pg_stat_statements_info(context: EvalContext) -> tuple[int, int]:
 @implements("pg_stat_statements_reset_1_7", context=True)
 def pg_stat_statements_reset(context: EvalContext, role_id: int, database_id: int, query_id: int) -> str:
     """Forget the statements of a role, a database and an id; 0 stands for all."""
-    if context.session.access is not None:
-        raise QueryError("permission denied for function pg_stat_statements_reset", "42501")
+    check_call("pg_stat_statements_reset", context.session.access)
     snapshot = context.catalog.snapshot
     role = next((one.name for one in snapshot.roles() if one.id == role_id), "")
     database = next((one.name for one in snapshot.databases() if one.id == database_id), "")

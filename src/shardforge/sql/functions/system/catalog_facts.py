@@ -1,18 +1,20 @@
-"""Functions that report index properties, whether a relation is updatable, and table statistics.
+"""Functions that report index properties, and whether a relation is updatable.
 
-Source: PostgreSQL 15, src/backend/utils/adt/{amutils,misc,pgstatfuncs}.c.
+Source: PostgreSQL 15, src/backend/utils/adt/{amutils,misc}.c.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Final
 
 from shardforge.errors import abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.telemetry.usage import Counts
+from shardforge.sql.types.values import Array
+
+DEFAULT_TABLESPACE: Final = 1663
 
 _METHODS: Final = {403: "btree", 405: "hash", 783: "gist", 2742: "gin", 4000: "spgist", 3580: "brin"}
 _OF_METHOD: Final = {
@@ -82,6 +84,21 @@ def pg_available_extensions() -> Iterator[tuple[str, str, str]]:
         yield known.name, known.version, known.comment
 
 
+@implements("pg_get_catalog_foreign_keys", context=True)
+def catalog_foreign_keys(context: EvalContext) -> Iterator[tuple[int, Array, int, Array, bool, bool]]:
+    """The references between catalog tables: from where, to where, whether by an array, and whether 0 means none."""
+    tables = context.catalog.snapshot.virtual
+    for key in pgdata.foreign_keys():
+        source, target = tables["pg_catalog", key.table], tables["pg_catalog", key.target]
+        yield source.id, Array(key.columns), target.id, Array(key.target_columns), key.is_array, key.is_optional
+
+
+@implements("pg_tablespace_databases", context=True)
+def tablespace_databases(context: EvalContext, oid: int) -> list[int]:
+    """The databases that have objects in a tablespace. All have theirs in the default one."""
+    return [database.id for database in context.catalog.snapshot.databases()] if oid == DEFAULT_TABLESPACE else []
+
+
 # ---------------------------------------------------------------- what can be written through
 
 _UPDATE, _INSERT, _DELETE = 4, 8, 16
@@ -98,57 +115,3 @@ def pg_relation_is_updatable(context: EvalContext, oid: int, include_triggers: b
 def pg_column_is_updatable(context: EvalContext, oid: int, column: int, include_triggers: bool) -> bool:
     """Whether a column can be updated, and its rows be deleted."""
     return column > 0 and {"u", "d"} <= set(context.catalog.writable(oid, column, include_triggers))
-
-
-# ---------------------------------------------------------------- what was done with a table
-
-
-def _usage(counter: Callable[[Counts], int], *names: str) -> None:
-    """Register functions that return one counter of a table or an index."""
-
-    def ask(context: EvalContext, oid: int) -> int:
-        return counter(context.session.instance.usage.of(oid))
-
-    implements(*names, context=True)(ask)
-
-
-_usage(lambda counts: counts.scans, "pg_stat_get_numscans")
-_usage(lambda counts: counts.rows_read, "pg_stat_get_tuples_returned", "pg_stat_get_tuples_fetched")
-_usage(lambda counts: counts.inserted, "pg_stat_get_tuples_inserted")
-_usage(lambda counts: counts.updated, "pg_stat_get_tuples_updated")
-_usage(lambda counts: counts.deleted, "pg_stat_get_tuples_deleted")
-
-
-def _sampled(name: str, unknown: int | None) -> None:
-    def ask(context: EvalContext, oid: int) -> Any:
-        table = context.catalog.snapshot.table_by_id(oid)
-        return unknown if table is None else getattr(context.session.virtual_context().analysis_metrics(table), name)
-
-    implements(f"pg_stat_get_{name}", context=True)(ask)
-
-
-for _name in ("mod_since_analyze", "analyze_count", "autoanalyze_count"):
-    _sampled(_name, 0)
-for _name in ("last_analyze_time", "last_autoanalyze_time"):
-    _sampled(_name, None)
-
-
-def _rows(context: EvalContext, oid: int) -> tuple[int, int]:
-    table = context.catalog.snapshot.table_by_id(oid)
-    return (0, 0) if table is None else context.session.instance.sizes(context.catalog.snapshot).rows(table)
-
-
-implements("pg_stat_get_live_tuples", context=True)(lambda context, oid: _rows(context, oid)[0])
-implements("pg_stat_get_dead_tuples", context=True)(lambda context, oid: _rows(context, oid)[1])
-implements(
-    "pg_stat_get_tuples_hot_updated",
-    "pg_stat_get_ins_since_vacuum",
-    "pg_stat_get_blocks_fetched",
-    "pg_stat_get_blocks_hit",
-    "pg_stat_get_vacuum_count",
-    "pg_stat_get_autovacuum_count",
-)(lambda oid: 0)
-implements(
-    "pg_stat_get_last_vacuum_time",
-    "pg_stat_get_last_autovacuum_time",
-)(lambda oid: None)

@@ -241,12 +241,15 @@ def _privilege(kind: str, *, with_role: bool) -> Callable[..., bool | None]:
 
 
 _KINDS = ("table", "sequence", "any_column", "schema", "database", "function", "language", "type", "tablespace")
-for _kind in _KINDS:
+for _kind in (*_KINDS, "server", "foreign_data_wrapper"):
     for _suffix in ("name", "id"):
         implements(f"has_{_kind}_privilege_{_suffix}", context=True)(_privilege(_kind, with_role=False))
         for _role in ("name", "id"):
             _source = f"has_{_kind}_privilege_{_role}_{_suffix}"
             implements(_source, context=True)(_privilege(_kind, with_role=True))
+implements("has_parameter_privilege_name", context=True)(_privilege("parameter", with_role=False))
+for _role in ("name", "id"):
+    implements(f"has_parameter_privilege_{_role}_name", context=True)(_privilege("parameter", with_role=True))
 for _suffix in ("name_name", "name_attnum", "id_name", "id_attnum"):
     implements(f"has_column_privilege_{_suffix}", context=True)(_privilege("column", with_role=False))
     for _role in ("name", "id"):

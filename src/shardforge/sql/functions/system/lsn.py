@@ -1,4 +1,7 @@
-"""Functions of pg_lsn and of snapshots. Source: PostgreSQL 15, src/backend/utils/adt/{pg_lsn,xid8funcs}.c."""
+"""Functions of pg_lsn, the control file and snapshots.
+
+Source: PostgreSQL 15, src/backend/utils/adt/{pg_lsn,xid8funcs}.c.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import operator
 from decimal import ROUND_HALF_UP, Decimal
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import wait_here
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
@@ -34,6 +38,15 @@ def last_checkpoint(context: EvalContext) -> Record:
     known = {"checkpoint_lsn": position, "redo_lsn": position, "checkpoint_time": context.statement_us}
     known |= {"timeline_id": 1, "prev_timeline_id": 1}
     return Record(tuple(map(known.get, proc.proargnames)), proc.proallargtypes)
+
+
+@implements("pg_control_system", context=True)
+def control_system(context: EvalContext) -> Record:
+    """The cluster's identifier, with the versions of the control file and of the catalog that PostgreSQL 15 has."""
+    (proc,) = pgdata.procs_named("pg_control_system")
+    identifier = wait_here(context.session.system_identifier())
+    started = context.session.instance.started_us - UNIX_EPOCH_TO_2000_US
+    return Record((1300, 202209061, identifier, started), proc.proallargtypes)
 
 
 implements("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn")(lambda: None)  # no node replays another server's log

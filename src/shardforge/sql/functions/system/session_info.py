@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler.yielding import wait_here
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.guarded_functions import check_call
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
@@ -74,11 +76,19 @@ def set_config(context: EvalContext, name: str | None, value: str | None, local:
     return context.settings.show(name)
 
 
+@implements("pg_settings_get_flags", context=True)
+def settings_flags(context: EvalContext, name: str) -> Array | None:
+    """PostgreSQL's flags of a parameter; NULL for an unknown name."""
+    name = abridged(name).lower()
+    if not context.settings.knows(name):
+        return None
+    return Array(pgdata.setting_flags().get(name, ()))
+
+
 @implements("pg_reload_conf", context=True)
 def pg_reload_conf(context: EvalContext) -> bool:
     """Have every node read its configuration and its certificates again; whether all could."""
-    if context.session.access is not None:
-        raise QueryError("permission denied for function pg_reload_conf", "42501")
+    check_call("pg_reload_conf", context.session.access)
     return wait_here(context.session.backends.reload())
 
 

@@ -1,4 +1,4 @@
-"""A process's part of pg_stat_activity, of the views of progress and replication, and of the usage counters."""
+"""A process's part of pg_stat_activity and of the views of progress and replication."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.progress import CopyProgress, IndexProgress
-from shardforge.sql.catalog.relations import Activity
+from shardforge.sql.catalog.relations import Activity, Details
 from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.replication.slots import Sending
 from shardforge.sql.functions.system.system_columns import transaction_number
@@ -17,6 +17,7 @@ from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.telemetry.counters import Sample
+from shardforge.versions import ClusterVersion
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""
@@ -50,20 +51,14 @@ class Progressing(NamedTuple):
     builds: list[tuple[int, str, IndexProgress]]
 
 
-class Counters(NamedTuple):
-    """The counters of one process."""
-
-    relations: dict[int, tuple[int, int, int, int, int]]
-    """They are by oid, as `Counts.values` gives them."""
-    committed: dict[str, int]
-    rolled_back: dict[str, int]
+def _number(session: Process) -> int:
+    began = session.transaction_us - UNIX_EPOCH_TO_2000_US
+    return session.number if session.numbered_us == began else transaction_number(began, session.process_id)
 
 
 def _activity(session: Process, txn: int | None, characters_max: int | None) -> Activity:
-    began = number = None
-    if session.in_block or session.open_transaction is not None or txn is not None:
-        began = session.transaction_us - UNIX_EPOCH_TO_2000_US
-        number = session.number if session.numbered_us == began else transaction_number(began, session.process_id)
+    is_open = session.in_block or session.open_transaction is not None or txn is not None
+    is_active, cipher = session.state == "active", session.origin.cipher
     return Activity(
         pid=session.process_id,
         database=session.database,
@@ -71,14 +66,16 @@ def _activity(session: Process, txn: int | None, characters_max: int | None) -> 
         application_name=session.settings.show("application_name"),
         client_addr=session.origin.host or None,
         client_port=session.origin.port or None,
-        state=session.state,
+        state="idle in transaction (aborted)" if session.status == "E" and not is_active else session.state,
         query=shown_query(session, characters_max),
         backend_start=session.started_us - UNIX_EPOCH_TO_2000_US,
-        xact_start=began,
+        xact_start=session.transaction_us - UNIX_EPOCH_TO_2000_US if is_open or is_active else None,
         query_start=session.statement_us - UNIX_EPOCH_TO_2000_US,
         state_change=session.state_us - UNIX_EPOCH_TO_2000_US,
-        number=number,
+        number=_number(session) if is_open else None,
         ssl=session.origin.tls,
+        ssl_version=None if cipher is None else cipher[1],
+        ssl_cipher=None if cipher is None else cipher[0],
     )
 
 
@@ -102,9 +99,13 @@ async def _progressing(instance: Instance, _: None) -> Progressing:
     )
 
 
-async def _counters(instance: Instance, _: None) -> Counters:
-    relations = {oid: counts.values() for oid, counts in each(list(instance.usage.counts.items()))}
-    return Counters(relations, instance.telemetry.committed_in, instance.telemetry.rolled_back_in)
+async def _details(instance: Instance, _: None) -> dict[int, Details]:
+    found = {}
+    for pid, one in each(list(instance.node_sessions().items())):
+        transaction, cipher = one.open_transaction, one.origin.cipher
+        holds = one.state == "active" or (transaction is not None and bool(transaction.snapshot))
+        found[pid] = Details(_number(one) if holds else None, None if cipher is None else cipher[2])
+    return found
 
 
 async def _samples(instance: Instance, _: None) -> list[Sample]:
@@ -122,7 +123,7 @@ async def _receiving(instance: Instance, _: None) -> list[Receiving]:
 SAMPLES: Final = Question("samples", NOTHING, list[Sample], _samples)
 DOING: Final = Question("doing", int, Doing, _doing)
 PROGRESSING: Final = Question("progressing", NOTHING, Progressing, _progressing)
-COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
+DETAILS: Final = Question("details", NOTHING, dict[int, Details], _details, since=ClusterVersion.V0_5)
 SENDING: Final = Question("sending", NOTHING, list[Sending], _sending)
 RECEIVING: Final = Question("receiving", NOTHING, list[Receiving], _receiving)
-QUESTIONS: Final = (DOING, PROGRESSING, COUNTERS, SAMPLES, SENDING, RECEIVING)
+QUESTIONS: Final = (DOING, DETAILS, PROGRESSING, SAMPLES, SENDING, RECEIVING)

@@ -20,7 +20,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.reading import as_of
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.settings.defaults import KEY_NAMES
-from shardforge.sql.session.settings.parameters import PARAMETERS, check_custom_name, normalized
+from shardforge.sql.session.settings.parameters import CONSTANTS, PARAMETERS, check_custom_name, normalized
 from shardforge.sql.session.settings.roles import IDENTITY
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
@@ -80,12 +80,16 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
     elif name in keys:
         hint = "Set it in the configuration of each node."
         raise QueryError(f'parameter "{name}" cannot be changed by ALTER SYSTEM', "55P02", hint=hint)
-    elif name in _OF_ONE_SESSION:
+    elif name in _OF_ONE_SESSION or name in CONSTANTS or _is_only_shown(name):
         raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
     elif name in PARAMETERS or "." not in name or name.partition(".")[0] in {key.partition(".")[0] for key in keys}:
         normalized(name, session.settings.show(name) if value is None else value)
     else:
         check_custom_name(name)
+
+
+def _is_only_shown(name: str) -> bool:
+    return "." not in name and name in PARAMETERS and PARAMETERS[name].read_only
 
 
 def _check_way_back(session: SessionState, security: SecurityConfig) -> None:

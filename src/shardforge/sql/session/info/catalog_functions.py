@@ -115,7 +115,10 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             schema = names[0] if len(names) == 2 else None
             oid = self.snapshot.user_type(schema, names[-1], self.search_path)
             if not oid:
-                raise QueryError(f'type "{".".join(names)}" does not exist', "42704")
+                oid = self.snapshot.catalog_row_type(names, self.search_path, array="arrayBounds" in node)
+                if not oid:
+                    raise QueryError(f'type "{".".join(names)}" does not exist', "42704")
+                return oid
             row = self.snapshot.row_type(oid)
             if row is not None:
                 return row.array_type_oid if node.get("arrayBounds") else oid
@@ -383,7 +386,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         found = self.snapshot.type_by_id(oid)
         if found is not None:
             return self.snapshot.user_type(None, found.name, self.search_path) == found.id
-        relation = self.snapshot.parts.row_types.get(oid)
+        relation = self.snapshot.parts.row_types.get(oid) or self.snapshot.catalog_table_of(oid)
         return None if relation is None else self.snapshot.is_visible(relation, self.search_path)
 
     def current_schemas(self, implicit: bool) -> list[str]:

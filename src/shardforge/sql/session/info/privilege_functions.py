@@ -19,6 +19,7 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.grants import MAINTAIN, spelled_out
+from shardforge.sql.catalog.guarded_functions import may_call
 from shardforge.sql.catalog.large_objects import LargeObject
 from shardforge.sql.catalog.privileges import Securable, column_rights, grants_of, may_maintain, options_of, rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -54,7 +55,12 @@ _RIGHTS: Final = {
     "language": {"USAGE": "U"},
     "tablespace": {"CREATE": "C"},
     "largeobject": {"SELECT": "r", "UPDATE": "w"},
+    "parameter": {"SET": "s", "ALTER SYSTEM": "A"},
+    "server": {"USAGE": "U"},
+    "foreign_data_wrapper": {"USAGE": "U"},
 }
+_NEVER_MADE: Final = {"server": "server", "foreign_data_wrapper": "foreign-data wrapper"}
+"""The kinds of which there are no objects, as errors name them."""
 
 
 def _listed(text: str) -> Iterator[str]:
@@ -95,16 +101,21 @@ def has_privilege(
     wanted = _wanted(kind, text)
     who = _role(known.snapshot, role)
     superuser = who is not None and who.superuser and bool(wanted)
-    if kind in ("language", "tablespace"):
+    if kind in ("language", "tablespace", "parameter"):  # nothing can be granted on these
         return superuser or kind == "language"
+    if kind in _NEVER_MADE:
+        if isinstance(given, str):
+            raise QueryError(f'{_NEVER_MADE[kind]} "{abridged(given)}" does not exist', "42704")
+        return None
     found = _object(known, kind, given)
     if found is None:
         return None
     if isinstance(found, VirtualTable):
         return superuser or (("r", False) in wanted and found.name not in FOR_SUPERUSERS)
-    if isinstance(found, bool):
-        return superuser or any(not option for _, option in wanted)
     roles = frozenset[int]() if who is None else memberships(known.snapshot, who, inherited=True)
+    if isinstance(found, (bool, pgdata.ProcRow)):
+        is_open = isinstance(found, bool) or may_call(found.proname, roles)
+        return superuser or (is_open and any(not option for _, option in wanted))
     attnums = _columns(found, kind, column)
     if attnums is None:
         return None
@@ -164,7 +175,7 @@ def _columns(found: Securable, kind: str, column: str | int | None) -> Iterable[
     return (live[column],)
 
 
-def _object(known: NameLookup, kind: str, given: str | int) -> Securable | VirtualTable | bool | None:
+def _object(known: NameLookup, kind: str, given: str | int) -> Securable | VirtualTable | pgdata.ProcRow | bool | None:
     """The object; True: one that everybody may use. Raises what there is to say of a name that means nothing."""
     catalog = known.snapshot
     if kind in ("table", "column", "any_column", "sequence"):
@@ -189,7 +200,7 @@ def _object(known: NameLookup, kind: str, given: str | int) -> Securable | Virtu
         given = lookup_reg_literal(Shared(environment), oids.REGPROCEDURE, given)
     oid = int(given)
     routine = catalog.routines.get(oid)
-    return (pgdata.proc_by_oid(oid) is not None or None) if routine is None else routine.routine
+    return pgdata.proc_by_oid(oid) if routine is None else routine.routine
 
 
 def _role(catalog: CatalogSnapshot, given: str | int) -> Role | None:

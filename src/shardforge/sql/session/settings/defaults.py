@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+from pathlib import Path
 from typing import Final
 
 from shardforge.config.live import SYSTEM_KEYS, LiveConfig
-from shardforge.config.sections import value_of
+from shardforge.config.memory import apportioned
+from shardforge.config.sections import Config, value_of
 from shardforge.sql.session.settings.parameters import SHOWN_KEYS, normalized, shown_value, usable
 
 KEY_NAMES: Final = {
@@ -27,7 +30,27 @@ def defaults_of(live: LiveConfig) -> dict[str, str]:
         "statement_timeout": normalized("statement_timeout", f"{round(config.sql.query_timeout_sec * 1000)}ms"),
         "log_min_duration_statement": normalized("log_min_duration_statement", str(config.sql.slow_statement_ms)),
         "log_statement": config.monitoring.log_statement,
-        "ssl": shown_value(bool(config.security.tls_certificate)),
+        **_of_the_node(config),
         "shardforge.consistency_level": config.replication.consistency_level,
         **usable({name: value for name, value in live.altered.items() if name not in SYSTEM_KEYS}),
+    }
+
+
+@lru_cache(maxsize=8)  # each login asks, and the size of the cache is read from files
+def _of_the_node(config: Config) -> dict[str, str]:
+    """What the configuration says, under PostgreSQL's names."""
+    cluster, security = config.cluster, config.security
+    host, _, port = cluster.bind_address.rpartition(":")
+    return {
+        "allow_alter_system": shown_value(cluster.alter_system),
+        "cluster_name": cluster.name,
+        "data_directory": str(Path(cluster.data_directory).absolute()),
+        "fsync": shown_value(config.storage.engine != "memory"),
+        "listen_addresses": host.strip("[]"),
+        "port": port,
+        "shared_buffers": f"{apportioned(config).storage.block_cache_size >> 20}MB",
+        "ssl": shown_value(bool(security.tls_certificate)),
+        "ssl_ca_file": security.tls_client_ca,
+        "ssl_cert_file": security.tls_certificate,
+        "ssl_key_file": security.tls_key,
     }

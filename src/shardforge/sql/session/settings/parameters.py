@@ -16,7 +16,7 @@ from functools import lru_cache
 
 from shardforge.config.live import SYSTEM_KEYS
 from shardforge.config.sections import Config, value_of
-from shardforge.errors import QueryError, abridged, unsupported
+from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.passwords import ITERATIONS
@@ -26,7 +26,7 @@ from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING, VERSIONS, only_for_databases
 from shardforge.sql.plan import SWITCHES
 from shardforge.sql.routines.extra_checks import checks_in
-from shardforge.sql.session.settings import ignored_parameters
+from shardforge.sql.session.settings import ignored_parameters, server_parameters
 from shardforge.sql.session.settings.parameter_types import NoSwitchError, switch, typed_value
 from shardforge.sql.session.settings.search_path import names_in
 from shardforge.sql.types.datetime.interval_text import parse_interval
@@ -113,7 +113,7 @@ def _only_off(value: str) -> str:
 def _with_oids(value: str) -> str:
     """Dumps of PostgreSQL 11 and older turn it off."""
     if switch(value) != "off":
-        raise unsupported("a table declared WITH OIDS")
+        raise QueryError("tables declared WITH OIDS are not supported", "0A000")
     return "off"
 
 
@@ -365,12 +365,37 @@ def shown_value(value: object) -> str:
     return ("on" if value else "off") if isinstance(value, bool) else str(value)
 
 
-SHOWN_KEYS = sorted(SYSTEM_KEYS - {"security.rules"})
-"""The keys of the configuration that SHOW knows. Only superusers see the rules, in pg_hba_file_rules."""
+SHOWN_KEYS = sorted(SYSTEM_KEYS)
+"""The keys of the configuration that SHOW knows."""
+_OF_THE_NODE = {
+    **dict.fromkeys(("cluster_name", "data_directory", "ssl_ca_file", "ssl_cert_file", "ssl_key_file"), ""),
+    "allow_alter_system": "on",
+    "fsync": "on",
+    "listen_addresses": "localhost",
+    "port": "5432",
+}
+"""PostgreSQL's names for what a node's configuration says."""
+_TABLE += [Parameter(name, default, _any, read_only=True) for name, default in _OF_THE_NODE.items()]
 _TABLE += [Parameter(name, shown_value(value_of(Config(), name)), _any, read_only=True) for name in SHOWN_KEYS]
 
 PARAMETERS: dict[str, Parameter] = {p.name.lower(): p for p in _TABLE}
 PARAMETERS.update({name: _like_postgresql(name, default) for name, default in ignored_parameters.DEFAULTS.items()})
+
+CONSTANTS: dict[str, Parameter] = {
+    name: Parameter(name, value, _any, read_only=True)
+    for name, value in (server_parameters.FACTS | server_parameters.WITHOUT_COUNTERPART).items()
+}
+"""The parameters that have one value everywhere. Sessions keep no copy of them."""
+
+GUARDED = frozenset(
+    {
+        *("config_file", "data_directory", "external_pid_file", "hba_file", "ident_file", "krb_server_keyfile"),
+        *("log_directory", "log_filename", "primary_conninfo", "security.rules", "shared_preload_libraries"),
+        *("ssl_ciphers", "ssl_dh_params_file", "ssl_ecdh_curve", "ssl_max_protocol_version"),
+        *("ssl_min_protocol_version", "ssl_passphrase_command", "unix_socket_directories"),
+    }
+)
+"""Only superusers and members of pg_read_all_settings see these."""
 
 REPORTED = tuple(sorted((p for p in PARAMETERS.values() if p.reported), key=lambda p: p.name))
 
@@ -378,7 +403,7 @@ REPORTED = tuple(sorted((p for p in PARAMETERS.values() if p.reported), key=lamb
 def parameter(name: str) -> Parameter:
     """The parameter called `name` in any case; 42704 when there is none."""
     name = abridged(name)
-    found = PARAMETERS.get(name.lower())
+    found = PARAMETERS.get(name.lower()) or CONSTANTS.get(name.lower())
     if found is None:
         raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")
     return found
@@ -403,11 +428,27 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     found = parameter(name)
     if found.name == VERSION_SETTING:
         raise only_for_databases()
-    if found.read_only:
-        raise QueryError(f'parameter "{found.name}" cannot be changed', "55P02")
+    check_changeable(found)
     if found.name == "DateStyle" and current is not None:
         return date_style(value, current)
     return _checked(found, value)
+
+
+_REFUSALS = {
+    "postmaster": "cannot be changed without restarting the server",
+    "sighup": "cannot be changed now",
+    "backend": "cannot be set after connection start",
+    "superuser-backend": "cannot be set after connection start",
+}
+"""PostgreSQL's words, by the context of the parameter."""
+
+
+def check_changeable(found: Parameter) -> None:
+    """Raises: 55P02 if no session may change the parameter."""
+    if found.read_only:
+        row = pgdata.settings().get(found.name)
+        words = _REFUSALS.get("" if row is None else row.context, "cannot be changed")
+        raise QueryError(f'parameter "{found.name}" {words}', "55P02")
 
 
 def _checked(found: Parameter, value: str) -> str:
@@ -457,5 +498,6 @@ def usable(stored: Mapping[str, str]) -> dict[str, str]:
     kept = {}
     for name, value in stored.items():
         with suppress(QueryError):
-            kept[name] = normalized(name, value) if name.lower() in PARAMETERS else value
+            is_known = name.lower() in PARAMETERS or name.lower() in CONSTANTS
+            kept[name] = normalized(name, value) if is_known else value
     return kept

@@ -12,12 +12,16 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.relations import Setting
+from shardforge.sql.catalog.roles import READ_ALL_SETTINGS
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, versions_in
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session.settings.parameter_types import without_unit
 from shardforge.sql.session.settings.parameters import (
+    CONSTANTS,
+    GUARDED,
     PARAMETERS,
+    check_changeable,
     check_custom_name,
     check_stored,
     milliseconds,
@@ -141,16 +145,28 @@ class Settings:
         return dict(zip((SESSION, *_BINDING), self.binding, strict=True))
 
     def show(self, name: str) -> str:
-        """The current value; 42704 for an unknown name."""
-        value = self._current.get(_lowered(name))
-        if value is None:
-            parameter(name)
-            raise AssertionError("a known parameter has a value")
-        return value
+        """The current value. Raises: 42704 for an unknown name, and as `get`."""
+        value = self.get(name)
+        return parameter(name).default if value is None else value
 
     def get(self, name: str) -> str | None:
-        """The current value, or None for an unknown name."""
-        return self._current.get(_lowered(name))
+        """The current value, or None for an unknown name. Raises: 42501 if the user may not see it."""
+        name = _lowered(name)
+        if name in GUARDED and not self._reads_all():
+            message = f'must be superuser or have privileges of pg_read_all_settings to examine "{name}"'
+            raise QueryError(message, "42501")
+        value = self._current.get(name)
+        return CONSTANTS[name].default if value is None and name in CONSTANTS else value
+
+    def knows(self, name: str) -> bool:
+        """Whether there is a parameter with this name in lower case, whoever may see it."""
+        return name in self._current or name in CONSTANTS
+
+    def _reads_all(self) -> bool:
+        catalog = self.catalog
+        if catalog is None:
+            return self._is_superuser
+        return catalog.access is None or READ_ALL_SETTINGS in catalog.access.roles
 
     def values(self) -> dict[str, str]:
         """The current value of every parameter."""
@@ -168,12 +184,14 @@ class Settings:
 
     def all(self) -> list[Setting]:
         """Every parameter, by name. Those of other versions of PostgreSQL can be set and shown, but are not listed."""
-        found = [self._described(name) for name in sorted(self._current)]
+        names = {*self._current, *CONSTANTS}
+        found = [self._described(name) for name in sorted(names if self._reads_all() else names - GUARDED)]
         return [one for one in found if one.row is None or self._postgresql_version in versions_in(one.row.span)]
 
     def _described(self, name: str) -> Setting:
-        known, row = PARAMETERS.get(name), pgdata.settings().get(name)
-        values = [self._current[name], "" if known is None else known.default, self._reset.get(name, "")]
+        known, row = PARAMETERS.get(name) or CONSTANTS.get(name), pgdata.settings().get(name)
+        built_in = "" if known is None else known.default
+        values = [self._current.get(name, built_in), built_in, self._reset.get(name, built_in)]
         now, default, reset = values if row is None else [without_unit(row, value) for value in values]
         if known is None:
             return Setting(name, values[0], now, default, reset, False, row)
@@ -271,7 +289,7 @@ class Settings:
             self._become(name, self._reset[name], local=False)
             return
         if "." not in name:
-            parameter(name)
+            check_changeable(parameter(name))
         self._define(name)
         self._put(name, self._reset.get(name, ""), local=False)
 

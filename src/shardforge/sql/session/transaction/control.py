@@ -70,7 +70,7 @@ class TransactionControl(SessionState):
             return False
         self.advisory.journal.clear()
         self.has_lasting_effects = True
-        self.instance.telemetry.committed(self.database)
+        self.instance.telemetry.committed(self.counts)
         return True
 
     def conclude_alone(self) -> None:
@@ -81,7 +81,7 @@ class TransactionControl(SessionState):
         self.has_lasting_effects = True
         if self._transaction is None:
             self._reset(committed=True)
-            self.instance.telemetry.committed(self.database)
+            self.instance.telemetry.committed(self.counts)
 
     async def commit(self, *, midway: bool = False, parked: ParkedCommit | None = None) -> bool:
         """Commit the open transaction and end the block. Return False if the block had failed, and was rolled back.
@@ -117,7 +117,7 @@ class TransactionControl(SessionState):
         announcement = None
         if transaction is not None:
             self.has_lasting_effects = True
-            self.instance.telemetry.committed(self.database)
+            self.instance.telemetry.committed(self.counts)
             if logged is not None and not transaction.undecided:
                 announcement = commit.publish(self, transaction, logged)
         if (await commit.conclude(announcement, self._clean_up) or cancelled) and midway:
@@ -138,7 +138,7 @@ class TransactionControl(SessionState):
         """Roll back the open transaction and end the block."""
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
-            self.instance.telemetry.rolled_back(self.database)
+            self.instance.telemetry.rolled_back(self.counts)
         await self._abandon(transaction)
 
     def _reset(self, *, committed: bool) -> None:
@@ -220,7 +220,7 @@ class TransactionControl(SessionState):
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
             await transaction.rollback()
-            self.instance.telemetry.rolled_back(self.database)
+            self.instance.telemetry.rolled_back(self.counts)
         self._unlock()
         await self.advisory.rollback_to(0)
         await commit.given_back(self)

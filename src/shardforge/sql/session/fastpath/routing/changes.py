@@ -208,7 +208,7 @@ class RoutedChange(Parked):
             await self._decision(call)
         except BaseException:
             if self._answer is not None and session.open_transaction is None:  # no rollback will count it
-                session.instance.telemetry.rolled_back(session.database)
+                session.instance.telemetry.rolled_back(session.counts)
             raise
         finally:
             if call.undecided:

@@ -1,0 +1,46 @@
+"""The Raft logs of one process, as pg_stat_wal and pg_ls_waldir show them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from shardforge.ports import Blocking
+from shardforge.shard.host.host import Host
+from shardforge.sql.catalog.relations import ListedFile
+from shardforge.storage.layout import ShardFolder
+from shardforge.telemetry.counters import LogTotals
+
+
+class Logs:
+    """The counters and the files of a host's logs. `directory` is the data directory, or None if all is in memory."""
+
+    def __init__(self, host: Host, directory: Path | None, blocking: Blocking) -> None:
+        self._host, self._directory, self._blocking = host, directory, blocking
+
+    def totals(self) -> LogTotals:
+        """What was written since the process started."""
+        counters = self._host.counters
+        return LogTotals(counters.entries, counters.bytes, counters.appends, counters.syncs, counters.sync_ns)
+
+    async def files(self) -> list[ListedFile]:
+        """The segments. A name has 8 hexadecimal digits each for the node, the shard and the segment's number.
+
+        Monitors count only names of 24 such digits, which PostgreSQL's segments have.
+        """
+        directory = self._directory
+        if directory is None:
+            return []
+        folders = {replica.id: ShardFolder.within(directory, replica.id).wal for replica in self._host.replicas}
+        return await self._blocking.run(lambda: _segments(self._host.node, folders))
+
+
+def _segments(node: int, folders: dict[int, Path]) -> list[ListedFile]:
+    found = []
+    for shard, folder in folders.items():
+        for path in folder.glob("*.log"):
+            with suppress(FileNotFoundError):  # the log was cut meanwhile, or its replica was removed
+                status = path.stat()
+                name = f"{node:08X}{shard:08X}{int(path.stem):08X}"
+                found.append(ListedFile(name, status.st_size, status.st_mtime_ns // 1000))
+    return found

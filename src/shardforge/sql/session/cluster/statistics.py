@@ -1,0 +1,209 @@
+"""The counters of tables, databases and logs: each process keeps its own, and a reader adds them up.
+
+A process that does not answer is left out of the sums, and misses a reset.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.rpc.calls import NOTHING
+from shardforge.rpc.questions import Question
+from shardforge.scheduler.yielding import each, wait_here
+from shardforge.sql.catalog.relations import ListedFile, SessionMetrics
+from shardforge.sql.session.instance import Instance
+from shardforge.telemetry.counters import NO_LOG, LogTotals
+from shardforge.telemetry.usage import Counts, DatabaseCounts
+from shardforge.versions import ClusterVersion
+
+_SINCE: Final = ClusterVersion.V0_5
+_LOG_VIEW: Final = "wal"
+
+
+class Counters(NamedTuple):
+    """The counters of one process that every release has."""
+
+    relations: dict[int, tuple[int, int, int, int, int]]
+    """They are by oid, as `Counts.values` gives them."""
+    committed: dict[str, int]
+    rolled_back: dict[str, int]
+
+
+class Totals(NamedTuple):
+    """The counters of one process that the release before lacks."""
+
+    databases: dict[int, SessionMetrics]
+    log: LogTotals
+    views_reset_us: dict[str, int]
+    subscription_errors: dict[int, int]
+
+
+class Reset(NamedTuple):
+    """The counters that begin at 0 again."""
+
+    relations: list[int]
+    database: int = 0
+    views: Sequence[str] = ()
+    """The views of the whole cluster, as pg_stat_reset_shared names them."""
+
+
+def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
+    return [sum(column) for column in zip(zeros, *rows, strict=True)]
+
+
+class Reading:
+    """One look at the counters of all processes. Each kind is fetched when it is first needed."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._all_counters: list[Counters] = []
+        self._all_totals: list[Totals] = []
+
+    def _counters(self) -> list[Counters]:
+        if not self._all_counters:
+            self._all_counters = wait_here(_COUNTERS.ask_all(self._instance, None))
+        return self._all_counters
+
+    def _totals(self) -> list[Totals]:
+        if not self._all_totals:
+            self._all_totals = wait_here(_TOTALS.ask_all(self._instance, None))
+        return self._all_totals
+
+    def relations(self, *oids: int) -> list[int]:
+        """The sums for these tables or indexes, in the order of `Counts.values`."""
+        found = [one.relations[oid] for one in self._counters() for oid in oids if oid in one.relations]
+        return _sums(found, Counts().values())
+
+    def transactions(self, database: str) -> tuple[int, int]:
+        """How many were committed, and how many rolled back."""
+        found = self._counters()
+        return sum(one.committed.get(database, 0) for one in found), sum(
+            one.rolled_back.get(database, 0) for one in found
+        )
+
+    def sessions(self, database: int) -> SessionMetrics:
+        """The sums for a database, with the latest of each moment."""
+        found = [one.databases[database] for one in self._totals() if database in one.databases]
+        return SessionMetrics(*_sums(found, SessionMetrics()))._replace(
+            last_damage_us=max((one.last_damage_us for one in found), default=0),
+            reset_us=max((one.reset_us for one in found), default=0),
+        )
+
+    def log(self) -> LogTotals:
+        """What all replicas have written to their logs."""
+        return LogTotals(*_sums((one.log for one in self._totals()), NO_LOG))
+
+    def reset_us(self, view: str) -> int:
+        """When a view of the whole cluster was last reset; 0: never."""
+        return max(one.views_reset_us.get(view, 0) for one in self._totals())
+
+    def subscription_errors(self, subscription: int) -> int:
+        """How many attempts of a subscription's worker have failed."""
+        return sum(one.subscription_errors.get(subscription, 0) for one in self._totals())
+
+
+class Statistics:
+    """The cluster's counters and files, as the functions of one session read and reset them."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._kept: tuple[int, Reading] | None = None
+
+    def relation(self, oid: int, statement_us: int) -> list[int]:
+        """The sums for a table or an index. A statement asks the processes once, for however many it wants."""
+        if self._kept is None or self._kept[0] != statement_us:
+            self._kept = statement_us, Reading(self._instance)
+        return self._kept[1].relations(oid)
+
+    def forget(self) -> None:
+        """Have `relation` ask again."""
+        self._kept = None
+
+    async def reset(self, *, relations: Sequence[int] = (), database: int = 0, views: Sequence[str] = ()) -> None:
+        """Let counters begin at 0 in all processes. Raises: 55000 while some may not know how."""
+        instance = self._instance
+        if instance.membership is not None and not instance.membership.calls.are_understood(_RESET.method):
+            raise QueryError(
+                f"statistics cannot be reset until the cluster's version is {_SINCE.label}",
+                "55000",
+                hint="Finish the upgrade of all nodes, and reset cluster.hold_version.",
+            )
+        self.forget()
+        await _RESET.ask_all(instance, Reset(list(relations), database, list(views)))
+
+    async def log_files(self) -> list[ListedFile]:
+        """The segments of all Raft logs."""
+        return sorted(one for process in await _LOG_FILES.ask_all(self._instance, None) for one in process)
+
+    async def spill_files(self) -> list[ListedFile]:
+        """The temporary files that are open now."""
+        return sorted(one for process in await _SPILL_FILES.ask_all(self._instance, None) for one in process)
+
+
+# ---------------------------------------------------------------- the answers of one process
+
+
+async def _counters(instance: Instance, _: None) -> Counters:
+    relations = {oid: counts.values() for oid, counts in each(list(instance.usage.counts.items()))}
+    known = instance.telemetry.databases
+    named = [(one.name, known[one.id]) for one in instance.catalog.databases() if one.id in known]
+    return Counters(
+        relations, {name: one.committed for name, one in named}, {name: one.rolled_back for name, one in named}
+    )
+
+
+def _metrics(counts: DatabaseCounts, open_us: int) -> SessionMetrics:
+    """`open_us` is the time of the sessions that have not ended."""
+    metrics = SessionMetrics(*(getattr(counts, name) for name in SessionMetrics._fields))
+    return metrics._replace(session_us=metrics.session_us + open_us)
+
+
+def _log_totals(instance: Instance) -> LogTotals:
+    return instance.telemetry.log_at_reset if instance.logs is None else instance.logs.totals()
+
+
+async def _totals(instance: Instance, _: None) -> Totals:
+    telemetry, now_us = instance.telemetry, instance.clock.wall_us()
+    open_us: dict[DatabaseCounts, int] = {}
+    for session in instance.node_sessions().values():
+        if session.origin.host:
+            counts = session.counts
+            open_us[counts] = open_us.get(counts, 0) + counts.time_since(session.started_us, now_us)
+    return Totals(
+        {oid: _metrics(counts, open_us.get(counts, 0)) for oid, counts in telemetry.databases.items()},
+        LogTotals(*(now - then for now, then in zip(_log_totals(instance), telemetry.log_at_reset, strict=True))),
+        telemetry.views_reset_us,
+        {subscription: attempts.errors for subscription, attempts in instance.attempts.items()},
+    )
+
+
+async def _reset(instance: Instance, which: Reset) -> bool:
+    telemetry, now_us = instance.telemetry, instance.clock.wall_us()
+    for oid in each(which.relations):
+        if (counts := instance.usage.counts.get(oid)) is not None:
+            counts.reset()
+    if which.database:
+        instance.counts_of(which.database).reset(now_us)
+    telemetry.views_reset_us.update(dict.fromkeys(which.views, now_us))
+    if _LOG_VIEW in which.views:
+        telemetry.log_at_reset = _log_totals(instance)
+    return True
+
+
+async def _log_files(instance: Instance, _: None) -> list[ListedFile]:
+    return [] if instance.logs is None else await instance.logs.files()
+
+
+async def _spill_files(instance: Instance, _: None) -> list[ListedFile]:
+    process = 0 if instance.membership is None else instance.membership.incarnation
+    return [ListedFile(f"pgsql_tmp{process}.{number}", size, at) for number, size, at in instance.spill.open_files()]
+
+
+_COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
+_TOTALS: Final = Question("totals", NOTHING, Totals, _totals, since=_SINCE)
+_RESET: Final = Question("reset_counters", Reset, bool, _reset, since=_SINCE)
+_LOG_FILES: Final = Question("log_files", NOTHING, list[ListedFile], _log_files, since=_SINCE)
+_SPILL_FILES: Final = Question("spill_files", NOTHING, list[ListedFile], _spill_files, since=_SINCE)
+QUESTIONS: Final = (_COUNTERS, _TOTALS, _RESET, _LOG_FILES, _SPILL_FILES)
