@@ -221,7 +221,9 @@ def _compiler() -> list[str]:
 
 def _linker() -> list[str]:
     """How this platform makes a module that finds Python's functions where it is loaded."""
-    return [*_compiler(), *shlex.split(sysconfig.get_config_var("LDSHARED") or "")[1:]]
+    # python.org's Python for macOS names two architectures here, but the objects are compiled for this machine's alone.
+    command = re.sub(r"\s-arch\s+\S+", "", sysconfig.get_config_var("LDSHARED") or "")
+    return [*_compiler(), *shlex.split(command)[1:]]
 
 
 def _python_headers() -> list[str]:

@@ -65,6 +65,13 @@ def nodes() -> dict[type[ast.AST], list[tuple[str, Any]]]:
     return found
 
 
+def test_a_python_for_two_architectures_links_for_the_one_that_was_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
+    of_macos = {"CC": "gcc", "LDSHARED": "gcc -bundle -undefined dynamic_lookup -arch arm64 -arch x86_64 -g"}
+    monkeypatch.delenv("CC", raising=False)
+    monkeypatch.setattr(hook().sysconfig, "get_config_var", of_macos.get)
+    assert hook()._linker() == ["gcc", "-bundle", "-undefined", "dynamic_lookup", "-g"]
+
+
 def test_what_mypyc_refuses_stays_out_of_compiled_modules() -> None:
     for place, function in nodes()[ast.AsyncFunctionDef]:
         yields = any(isinstance(node, ast.Yield) for node in ast.walk(function))
