@@ -13,6 +13,8 @@ import pytest
 
 from bench.servers import Running, postgres_folder, start_postgres
 from tests.e2e.servers import ServerProcess
+from tests.golden.record import statements
+from tests.paths import ROOT
 
 pytestmark = [
     pytest.mark.e2e,
@@ -134,6 +136,20 @@ def test_a_database_goes_to_postgresql_and_back(server: ServerProcess, postgres:
     program("createdb", postgres.port, "again")
     program("psql", postgres.port, "-X", "-v", "ON_ERROR_STOP=1", "again", given=dump_of(server.port, "returned"))
     assert dump_of(postgres.port, "again") == there
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("script", ["changed_values", "keys_without_case"])
+def test_a_dump_restores_after_changes_of_values(server: ServerProcess, postgres: Running, script: str) -> None:
+    """Each statement that would break a constraint has failed, so the rows pass all of them again."""
+    program("createdb", server.port, script)
+    changes = statements(ROOT / "tests/golden/routines/statements" / f"{script}.sql")
+    program("psql", server.port, "-X", script, given=";\n".join(changes))
+    text = program("pg_dump", server.port, "--load-via-partition-root", script)
+    assert "ADD CONSTRAINT" in text
+    for port in (server.port, postgres.port):
+        program("createdb", port, f"{script}_again")
+        program("psql", port, "-X", "-v", "ON_ERROR_STOP=1", f"{script}_again", given=text)
 
 
 @pytest.mark.slow

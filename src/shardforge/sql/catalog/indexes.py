@@ -78,7 +78,8 @@ class Index(msgspec.Struct, frozen=True):
     deferrable: bool = False
     initially_deferred: bool = False
     declared_primary: bool = False
-    """A deferrable PRIMARY KEY: `unique` and `primary` are false, as two rows may have the same key for a while."""
+    """A PRIMARY KEY that does not hold the rows, so that `primary` is false. It has a nondeterministic collation, or it
+    is deferrable. Then `unique` is false too, as two rows may have the same key for a while."""
     nulls_not_distinct: bool = False
     """Whether a unique index holds NULL once."""
     exclusion: tuple[int, ...] = ()
@@ -91,6 +92,9 @@ class Index(msgspec.Struct, frozen=True):
     computed_by: tuple[str, ...] | None = None
     """The recorded orders of ICU that its expressions and its predicate have used; None: there are none, or a release
     up to 0.4.0 has stored it (`sharing.libraries`)."""
+    scattered: bool = False
+    """Whether its entries lie by their own hash although it has the shard key, because it compares that by a
+    nondeterministic collation."""
 
     @property
     def recorded_orders(self) -> tuple[str, ...]:

@@ -110,6 +110,14 @@ def guard_of(index: Index) -> Index:
     return replace(index, number=index.constraint_oid, columns=columns)
 
 
+def is_misplaced(table: Table, index: Index) -> bool:
+    """Whether equal values of an index may lie apart, because its collation ignores how their shard keys differ."""
+    shard_key = set(table.sharding.shard_key)
+    if index.scattered or not shard_key <= {part.column_id for part in index.columns}:
+        return False
+    return any(part.sort_keys and part.column_id in shard_key for part in index.columns)
+
+
 def _picker(places: Sequence[int]) -> Callable[[Values], Values]:
     if len(places) > 1:
         return itemgetter(*places)
@@ -142,7 +150,7 @@ class IndexSpace:
         """Replaces the texts among the first values of those columns by their sort keys, where any has an order."""
         if any(part.order for part in parts):
             self._keyed = keys_in([part.recorded_order for part in parts], [_value_type(table, part) for part in parts])
-        ids = [] if index.inverted else [part.column_id for part in index.columns]
+        ids = [] if index.inverted or index.scattered else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
         """The shard key's columns, when they lead the keys."""

@@ -16,7 +16,7 @@ import msgspec
 
 from shardforge.encoding.keys import KeyEncoder, key_encoder
 from shardforge.ids import TableId
-from shardforge.sql.types.collation.orders import with_digest
+from shardforge.sql.types.collation.orders import is_deterministic, with_digest
 from shardforge.sql.types.collation.values import key_type, keys_in
 from shardforge.sql.types.hashes import partition_hash
 
@@ -38,7 +38,8 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     collation: str = ""
     """The collation, when it differs from the column's."""
     order: str = ""
-    """The order of texts in the bounds of ranges, with its version; "" for byte order."""
+    """The order of texts in the bounds of ranges, with its version; "" for byte order. Lists and hashes have only a
+    nondeterministic one, because others do not change which texts are equal."""
     digest: str = ""
     """The digest of the library ICU that has made the keys of the bounds. Releases up to 0.4.0 store none."""
 
@@ -46,6 +47,11 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     def recorded_order(self) -> str:
         """The name under which the keys of `order` are made."""
         return self.order and with_digest(self.order, self.digest)
+
+    @property
+    def recorded_sort_keys(self) -> str:
+        """The same if the order is nondeterministic, so that its keys stand for the texts; else ""."""
+        return "" if is_deterministic(self.order) else self.recorded_order
 
 
 class Partitioning(msgspec.Struct, frozen=True):
@@ -91,9 +97,19 @@ class PartitionMap:
     def __init__(self, partitioning: Partitioning, partitions: Iterable[tuple[int, PartitionBound]]) -> None:
         """`partitions`: (anything that names the partition, its bound)."""
         self._strategy = partitioning.strategy
-        self._types = [column.type_oid for column in partitioning.columns]
-        self.orders = [column.recorded_order for column in partitioning.columns]
-        self._encode = bound_encoder(partitioning.columns) if self._strategy != HASH else None
+        self.sort_keys = [column.recorded_sort_keys for column in partitioning.columns]
+        """The nondeterministic order of each column that has one. `may_hold` gets its keys in place of texts."""
+        types = [column.type_oid for column in partitioning.columns]
+        self._keyed = keys_in(self.sort_keys, types) if any(self.sort_keys) else None
+        columns = [
+            PartitionColumn(column.column_id, type_oid=key_type(column.type_oid))
+            if column.recorded_sort_keys
+            else column
+            for column in partitioning.columns
+        ]
+        self._types = [column.type_oid for column in columns]
+        self.orders = [column.recorded_order for column in columns]
+        self._encode = bound_encoder(columns) if self._strategy != HASH else None
         self.default: int | None = None
         self._listed: dict[bytes, int] = {}
         self._hashed: list[tuple[int, int, int]] = []
@@ -111,10 +127,13 @@ class PartitionMap:
         self._ranges = ranges
         self._lowers = [lower for lower, _, _ in ranges]
         self._bounds = {name: (lower, upper) for lower, upper, name in ranges}
-        self._first = bound_encoder(partitioning.columns[:1]) if self._strategy != HASH else None
+        self._first = bound_encoder(columns[:1]) if self._strategy != HASH else None
 
     def find(self, values: Sequence[Any]) -> int | None:
         """The partition for these values of the key; None: there is none."""
+        return self._holder(values if self._keyed is None else self._keyed(values))
+
+    def _holder(self, values: Sequence[Any]) -> int | None:
         if self._strategy == HASH:
             number = partition_hash(values, self._types)
             return next((name for modulus, rest, name in self._hashed if number % modulus == rest), None)
@@ -142,7 +161,7 @@ class PartitionMap:
                     return False
         if len(equal) < len(self._types):
             return True
-        return self.find([equal[place] for place in range(len(self._types))]) == name
+        return self._holder([equal[place] for place in range(len(self._types))]) == name
 
     def _reaches(self, name: int, strategy: int, key: bytes) -> bool:
         """Whether the partition may hold a row whose first key column compares so with the one in `key`."""

@@ -45,10 +45,16 @@ from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below, types_below, types_of
 from shardforge.sql.ddl.host import DdlContext
-from shardforge.sql.ddl.object_locks import EXCLUSIVE, lock_key, newly_named
+from shardforge.sql.ddl.object_locks import (
+    builders_key,
+    keeps_builders_out,
+    lock_key,
+    may_change,
+    newly_named,
+)
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.versions import VersionGate
+from shardforge.versions import ClusterVersion, VersionGate
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import StoredRelation
@@ -87,6 +93,8 @@ class Ddl:
         self.inside: tuple[str, ...] = ()
         """The schema whose elements are being made; their names are looked up there first."""
         self.has_applied = False
+        self.changed_columns: dict[int, set[str]] = {}
+        """The columns that have got other values, by their tables. The statement ends with `verify_changed`."""
         self._read = ctx.catalog
         """The catalog in which the statement has read the objects that it has not locked."""
         self._permitted = False
@@ -150,6 +158,16 @@ class Ddl:
         if self.ctx.in_block:
             raise TransactionError(f"{statement} cannot run inside a transaction block", "25001")
 
+    def allows(self, version: ClusterVersion) -> bool:
+        """Whether the definitions that came with a version may be stored."""
+        return self.store.coordinator.client.host.gate.allows(version)
+
+    def require(self, version: ClusterVersion, what: str) -> None:
+        """Raises: 0A000 while the cluster may have nodes that would misread such a definition."""
+        if not self.allows(version):
+            hint = "Finish the upgrade of all nodes first."
+            raise unsupported(f"{what} in a cluster below version {version.label}", hint=hint)
+
     async def new_oid(self) -> int:
         """An oid for a new object."""
         return await self.store.new_oid()
@@ -179,7 +197,10 @@ class Ddl:
 
         If another transaction has changed it, the statement begins again where it may. `as_read`: or else it fails.
         """
-        read = None if self.ctx.lock_owner.held.get(table.id, 0) & EXCLUSIVE else self._read.relation_by_id(table.id)
+        held = self.ctx.lock_owner.held
+        read = None if may_change(held, table.id) else self._read.relation_by_id(table.id)
+        if mode is TableLockMode.SHARE and not keeps_builders_out(held, table.id):
+            await self._take_turn(table, nowait=nowait)
         await self.acquire(self.change(table), mode, table.name, nowait=nowait)
         found: Any = self.catalog.relation_by_id(table.id)
         if found is None or type(found) is not type(table):
@@ -188,6 +209,18 @@ class Ddl:
             raise OutdatedError
         locked: Object = found
         return locked
+
+    async def _take_turn(self, table: Table | View | Sequence, *, nowait: bool) -> None:
+        """Wait for others that change the table under SHARE. This comes before SHARE, so that they can write to it."""
+        await self.store.locks.acquire(
+            self.ctx.lock_owner,
+            builders_key(table.id),
+            TableLockMode.EXCLUSIVE,
+            timeout_ms=self.transaction.lock_timeout_ms,
+            nowait=nowait,
+            name=table.name,
+            private=self._is_private(self.change(table)),
+        )
 
     async def outlast(self, table: Table) -> None:
         """Return when the transactions have ended that use a table now. Others go on using it meanwhile."""
@@ -349,7 +382,7 @@ class Ddl:
             yield_point()
             read, new = self.current(change, self._read), change.descriptor
             known = read or self.current(change)
-            if known is not None and not held.get(lock_key(change.kind, change.id, self.database_id), 0) & EXCLUSIVE:
+            if known is not None and not may_change(held, lock_key(change.kind, change.id, self.database_id)):
                 mode = TableLockMode.ACCESS_EXCLUSIVE if new is None else TableLockMode.SHARE_UPDATE_EXCLUSIVE
                 await self.acquire(change, mode, known.name)
                 now = self.current(change)

@@ -14,6 +14,7 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
 from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
+from shardforge.sql.ddl.backfill.verification import verify_changed
 from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database
@@ -42,6 +43,7 @@ from shardforge.sql.ddl.tables import create_table as create_table_module
 from shardforge.sql.ddl.tables.alter_table import alter_table
 from shardforge.sql.ddl.tables.create_table import create_table
 from shardforge.sql.ddl.tables.truncate import truncate
+from shardforge.sql.ddl.tablespaces import move_all
 from shardforge.sql.ddl.usertypes.casts import create_cast
 from shardforge.sql.ddl.usertypes.collations import refresh_version
 from shardforge.sql.ddl.usertypes.composite_types import create_composite
@@ -65,6 +67,7 @@ async def _create_schema(ddl: Ddl, node: Node) -> str:
 _STATEMENTS: Final[dict[str, Run]] = {
     "CreateStmt": create_table,
     "AlterTableStmt": alter_table,
+    "AlterTableMoveAllStmt": move_all,
     "IndexStmt": create_index,
     "ReindexStmt": reindex,
     "CreateEnumStmt": create_enum,
@@ -128,7 +131,6 @@ _REFUSED: Final = {
     "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",
     "AlterOperatorStmt": "ALTER OPERATOR ... SET",
     "AlterOpFamilyStmt": "ALTER OPERATOR FAMILY",
-    "AlterTableMoveAllStmt": "ALTER ... ALL IN TABLESPACE",
     "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTypeStmt": "ALTER TYPE ... SET",
     "AlterUserMappingStmt": "ALTER USER MAPPING",
@@ -177,7 +179,9 @@ async def on_current_catalog(ctx: DdlContext, text: str, work: Callable[[Ddl], A
         attempts += 1
         with naming_types(ctx.catalog, ctx.search_path):
             try:
-                return await work(ddl)
+                result = await work(ddl)
+                await verify_changed(ddl)
+                return result
             except OutdatedError:
                 # With the same catalog, another attempt would fail in the same way.
                 if not ddl.may_repeat or ctx.catalog is read or attempts == ATTEMPTS_MAX:

@@ -28,6 +28,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
 from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.stored.ruleutils import cast_argument, expression_text, is_cast
+from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 
 BOOL, TEXT = 16, 25
@@ -62,24 +63,24 @@ def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None
     return expression_text(bound if change is None else walk.rewrite(bound, change), column_names(new))
 
 
-def _bind_node(ddl: Ddl, table: Table, node: Node, clause: str) -> tree.Expression:
+def _bind_node(ddl: Ddl, table: Table, node: Node | str, clause: str) -> tree.Expression:
     return bind_table_expression(node, table, environment(ddl, keep_conversions=True), clause, as_text=True)
 
 
-def check(ddl: Ddl, table: Table, node: Node) -> tuple[str, set[int]]:
+def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, set[int]]:
     """(text, column ids used) of a CHECK. Raises: 42804 when it is not boolean."""
     expression = rule(ddl, table, node)
     return expression_text(expression, column_names(table)), columns_of(expression)
 
 
-def rule(ddl: Ddl, table: Table, node: Node) -> tree.Expression:
+def rule(ddl: Ddl, table: Table, node: Node | str) -> tree.Expression:
     """The condition of a CHECK."""
     expression = _bind_node(ddl, table, node, "check")
     _require_boolean(ddl, expression, node, "CHECK")
     return expression
 
 
-def predicate(ddl: Ddl, table: Table, node: Node) -> str:
+def predicate(ddl: Ddl, table: Table, node: Node | str) -> str:
     """The text of a partial index's WHERE."""
     expression = _bind_node(ddl, table, node, "index_predicate")
     refuse_virtual(table, columns_of(expression), "indexes")
@@ -96,7 +97,7 @@ def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Ex
     return expression_text(expression, column_names(table)), expression
 
 
-def index_key(ddl: Ddl, table: Table, node: Node) -> tuple[int, str | None, int]:
+def index_key(ddl: Ddl, table: Table, node: Node | str) -> tuple[int, str | None, int]:
     """(column, text, type) of an index expression: one that is just a column counts as that, and has no text."""
     expression = _bind_node(ddl, table, node, "index")
     refuse_virtual(table, columns_of(expression), "indexes")
@@ -172,7 +173,7 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
             "42804",
             hint="You will need to rewrite or cast the expression.",
         )
-    return expression_text(_without_implicit(expression, node), column_names(table))
+    return expression_text(_without_implicit(_with_typed_fields(ddl, expression, column), node), column_names(table))
 
 
 def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
@@ -188,7 +189,7 @@ def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
         return expression_text(coerced, {})
     if "SQLValueFunction" in node:
         return _value_function(node["SQLValueFunction"])
-    expression = _bind_node(ddl, table, node, "default")
+    expression = _with_typed_fields(ddl, _bind_node(ddl, table, node, "default"), column)
     return expression_text(_without_implicit(expression, node), {})
 
 
@@ -205,6 +206,15 @@ def _value_function(node: Node) -> str:
     return f"{word}({node.get('typmod', 0)})" if node["op"].endswith("_N") else word  # the parser leaves a 0 out
 
 
+def _with_typed_fields(ddl: Ddl, expression: tree.Expression, column: Column) -> tree.Expression:
+    """A ROW whose literals are read as the column's fields now. Later there is no session to read an enum's label."""
+    if not isinstance(expression, tree.RowExpr) or expression.type != oids.RECORD:
+        return expression
+    scope = Scope(Shared(environment(ddl, keep_conversions=True)))
+    row = coerce_to_target(scope, expression, column.type_oid, -1, ASSIGNMENT)
+    return tree.RowExpr(row.args, expression.names, oids.RECORD) if isinstance(row, tree.RowExpr) else expression
+
+
 def _without_implicit(expression: tree.Expression, node: Node) -> tree.Expression:
     """Without a cast at the top that the user did not write: storing puts it back."""
     if "TypeCast" not in node and "FuncCall" not in node and not isinstance(expression, tree.Const):
@@ -213,10 +223,10 @@ def _without_implicit(expression: tree.Expression, node: Node) -> tree.Expressio
     return expression
 
 
-def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node, place: str) -> None:
+def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node | str, place: str) -> None:
     if expression.type != BOOL:
         shown = type_by_oid(expression.type).display
-        at = Shared(environment(ddl)).position(location_of(node))
+        at = 0 if isinstance(node, str) else Shared(environment(ddl)).position(location_of(node))
         raise QueryError(f"argument of {place} must be type boolean, not type {shown}", "42804", position=at)
 
 

@@ -1,7 +1,7 @@
 """Which locks keep transactions from changing one object at the same time, and from naming what another drops.
 
-They are table locks on the objects' oids. Who changes an object holds one of `EXCLUSIVE`. Who names it holds ACCESS
-SHARE, for which DROP waits.
+They are table locks on the objects' oids. Who changes an object holds one of `EXCLUSIVE`, or SHARE and its turn (see
+`builders_key`). Who names it holds ACCESS SHARE, for which DROP waits.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.privileges import roles_named
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import Descriptor
-from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.catalog.tablelocks import CONFLICTS, TableLockMode
 from shardforge.sql.catalog.typenames import expressions_of, relations_named, routines_named
 
 EXCLUSIVE: Final = sum(
@@ -33,6 +33,30 @@ EXCLUSIVE: Final = sum(
     if mode >= TableLockMode.SHARE_UPDATE_EXCLUSIVE and mode is not TableLockMode.SHARE
 )
 """The modes that exclude one another, as bits."""
+
+
+_AGAINST_SHARE: Final = sum(1 << mode for mode in CONFLICTS[TableLockMode.SHARE])
+
+
+def builders_key(oid: int) -> int:
+    """The key at which the transactions take turns that change a table under SHARE, which two may hold.
+
+    No object has it, and pg_locks does not show it.
+    """
+    return -(1 << 32 | oid)
+
+
+def keeps_builders_out(held: dict[int, int], key: int) -> bool:
+    """Whether a transaction with these locks need not take its turn: nobody else can hold the table in SHARE mode."""
+    return bool(held.get(key, 0) & _AGAINST_SHARE)
+
+
+def may_change(held: dict[int, int], key: int) -> bool:
+    """Whether these locks keep all other transactions from changing an object."""
+    modes = held.get(key, 0)
+    if modes & 1 << TableLockMode.SHARE:
+        return keeps_builders_out(held, key) or builders_key(key) in held
+    return bool(modes & EXCLUSIVE)
 
 
 def lock_key(kind: str, oid: int, database: int) -> int:

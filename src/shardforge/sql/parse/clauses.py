@@ -31,7 +31,6 @@ _WORDS: Final = {
     "CONSTR_UNIQUE.without_overlaps": "WITHOUT OVERLAPS",
     "ColumnDef.compression": "COMPRESSION of a column",
     "ColumnDef.fdwoptions": "OPTIONS of a column",
-    "ColumnDef.storage_name": "STORAGE of a column",
     "DefElem.defaction": "ADD, SET or DROP in OPTIONS",
     "JsonParseExpr": "JSON()",
     "JsonScalarExpr": "JSON_SCALAR",

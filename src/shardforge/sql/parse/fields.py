@@ -158,9 +158,10 @@ _RELATIONS: Final = {
     "AlterSeqStmt": "sequence:RangeVar options missing_ok",
     "AlterStatsStmt": "defnames stxstattarget missing_ok",
     "AlterTableCmd": f"subtype name num newowner:RoleSpec def missing_ok {_BEHAVIOR}",
+    "AlterTableMoveAllStmt": "orig_tablespacename new_tablespacename objtype roles nowait",
     "AlterTableStmt": "relation:RangeVar cmds objtype missing_ok",
     "ClusterStmt": "relation:RangeVar indexname params",
-    "ColumnDef": "colname typeName:TypeName raw_default collClause:CollateClause constraints",
+    "ColumnDef": "colname typeName:TypeName raw_default collClause:CollateClause constraints storage_name",
     "CreateSeqStmt": "sequence:RangeVar options if_not_exists",
     "CreateStatsStmt": "defnames stat_types exprs relations if_not_exists",
     "CreateStmt": "relation:RangeVar tableElts inhRelations partbound:PartitionBoundSpec partspec:PartitionSpec"

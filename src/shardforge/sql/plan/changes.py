@@ -113,6 +113,9 @@ class ChangePlanner:
         def bound(text: str) -> Expression:
             return bind_table_expression(text, table, environment)
 
+        set_to_default = {
+            attnum for key in table.foreign_keys if "d" in (key.on_delete, key.on_update) for attnum in key.columns
+        }
         change = self._tables[table.id] = TableChange(
             table=table,
             schema=self._schema(table),
@@ -131,7 +134,7 @@ class ChangePlanner:
             defaults={
                 c.id: bind_default(c.default, c, environment)
                 for c in table.columns
-                if c.default is not None and not c.dropped
+                if c.default is not None and c.id in set_to_default
             },
             domains=self._domains(table, {c.id: ColumnId(c.id) for c in table.columns}),
             within=self._within(table),

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.encoding.storedtypes import kind_of
+from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.errors import unsupported
 from shardforge.scheduler import sliced
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 
 HASHED_AT_ONCE = 12 * 200
 """The bytes hashed between two yields: a whole number of rounds."""
@@ -90,6 +90,17 @@ def _partition_bytes(value: Any, kind: str) -> bytes:
     return data
 
 
+def _value_hash(value: Any, oid: int) -> int:
+    """FROZEN, as `_partition_bytes` is."""
+    kind = kind_of(oid)
+    if kind or not element_of(oid):
+        return hash_bytes(_partition_bytes(value, kind), _PARTITION_SEED)
+    found = 1
+    for element in each(value.elements):
+        found = found * 31 + (0 if element is None else _value_hash(element, element_of(oid))) & MASK_64
+    return found
+
+
 def partition_hash(values: Sequence[Any], types: Sequence[int]) -> int:
     """PostgreSQL's hash of a partition key, so that dumped rows fit into the partitions that they come from.
 
@@ -98,6 +109,6 @@ def partition_hash(values: Sequence[Any], types: Sequence[int]) -> int:
     found = 0
     for value, oid in zip(values, types, strict=True):
         if value is not None:
-            part = hash_bytes(_partition_bytes(value, kind_of(oid)), _PARTITION_SEED)
+            part = _value_hash(value, oid)
             found ^= part + 0x49A0F4DD15E5A8E3 + (found << 54) + (found >> 7) & MASK_64
     return found

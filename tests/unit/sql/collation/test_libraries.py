@@ -178,6 +178,24 @@ async def test_older_indexes_of_partitions_serve_changes_and_joins() -> None:
 
 
 @pytest.mark.interpreted
+async def test_reindex_renews_the_bounds_of_a_list_that_ignores_case() -> None:
+    async with made_by(
+        OLD,
+        *ACCOUNTS,
+        "create table whole (email text collate ci) partition by list (email)",
+        "create table part partition of whole for values in ('ann@example.com')",
+        "create table rest partition of whole default",
+        "insert into whole values ('Ann@example.com')",
+    ) as session:
+        with machine(NEWER):
+            await reload(session, digests=True)
+            assert (await failure(session, "insert into whole values ('x')")).sqlstate == "0A000"
+            await run(session, "reindex table whole")
+            await run(session, "insert into whole values ('ANN@example.com')")
+            assert await run(session, "select count(*) from part") == [(2,)]
+
+
+@pytest.mark.interpreted
 async def test_a_foreign_key_compares_as_the_older_index_that_it_refers_to() -> None:
     child = "create table child (email text collate ci references t (email) on delete cascade)"
     async with made_by(OLD, *ACCOUNTS, child) as session:

@@ -23,7 +23,7 @@ HARMLESS = {
     " truncated_epoch written_epoch readable_from text_order",
     Column: "id name typmod not_null default identity hidden missing collation virtual not_null_constraint",
     Index: "id name number unique primary constraint constraint_oid include options comment initially_deferred"
-    " declared_primary nulls_not_distinct parent replica_identity clustered computed_by",
+    " declared_primary nulls_not_distinct parent replica_identity clustered computed_by scattered",
 }
 """The fields that all shortcuts heed, or that matter only together with one of the features."""
 

@@ -36,13 +36,9 @@ async def test_equal_texts_are_found_by_the_index(node: Node, session: Session) 
 @pytest.mark.parametrize(
     "sql",
     [
-        "create table a (e text collate ci primary key)",
         "create table a (e text collate ci unique deferrable)",
-        "create table a (e text references t (email))",
-        "create table a (e text collate ci) partition by list (e)",
         "create table a (e text collate ci, exclude using btree (e with =))",
         "create unique index on t (lower(email))",
-        "alter table t alter email type text",
     ],
 )
 @given_by(play)

@@ -207,8 +207,8 @@ class Regrouping:
         table = column.item.table
         if table is None or not table.indexes:
             return False
-        primary = table.indexes[0]
-        if not primary.primary:
+        primary = next((index for index in table.indexes if index.is_primary_key and index.unique), None)
+        if primary is None:
             return False
         wanted = {part.column_id for part in primary.columns}
         held = {
@@ -216,7 +216,7 @@ class Regrouping:
             for c in self._common
             if c in self.scope.own and self.scope.own[c].item is column.item
         }
-        if not wanted <= held or any(c.hidden and c.id in wanted for c in table.columns):
+        if not wanted <= held:
             return False
         asked = self.scope.shared.env.grouping_keys
         if asked is not None:

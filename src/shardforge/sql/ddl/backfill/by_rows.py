@@ -7,7 +7,7 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c, catalog/index.c.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -257,19 +257,42 @@ def contains_nulls(ddl: Ddl, table: Table, column: str) -> QueryError:
     )
 
 
+def check_tester(ddl: Ddl, table: Table, check: Check) -> Callable[[Row], None]:
+    """A function that raises 23514 for a row that does not satisfy the check."""
+    holds = evaluator(ddl, table, expressions.bind(ddl, table, check.expression))
+
+    def test(row: Row) -> None:
+        if holds(row) is False:
+            raise QueryError(
+                f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
+                "23514",
+                schema=schema_of(ddl, table).name,
+                table=table.name,
+                constraint=check.name,
+            )
+
+    return test
+
+
 async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
     """23514 when a row does not satisfy the check."""
-    holds = evaluator(ddl, table, expressions.bind(ddl, table, check.expression))
+    test = check_tester(ddl, table, check)
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:
-            if holds(row) is False:
-                raise QueryError(
-                    f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
-                    "23514",
-                    schema=schema_of(ddl, table).name,
-                    table=table.name,
-                    constraint=check.name,
-                )
+            test(row)
+
+
+def checks_over(table: Table, attnums: Collection[int]) -> list[Check]:
+    """The valid CHECKs that read one of these columns."""
+    valid = [check for check in table.checks if check.validated] if attnums else []
+    return [check for check in valid if not columns_of(bind_stored(table, check.expression)).isdisjoint(attnums)]
+
+
+def columns_of_index(table: Table, index: Index) -> set[int]:
+    """The columns that decide which entries a row has in an index."""
+    texts = filter(None, (*(part.expression for part in index.columns), index.predicate))
+    computed = [columns_of(bind_stored(table, text)) for text in texts]
+    return {part.column_id for part in index.columns}.union(*computed)
 
 
 async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
@@ -280,13 +303,12 @@ async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
             raise contains_nulls(ddl, table, column.name)
 
 
-async def verify_rules_of(ddl: Ddl, table: Table, column: Column) -> None:
-    """Verify the valid CHECKs over a column that has other values now, and the NOT NULL of a virtual one."""
-    if column.virtual and column.not_null and (not column.not_null_constraint or column.not_null_constraint.validated):
+async def verify_virtual(ddl: Ddl, table: Table, column: Column) -> None:
+    """Verify the NOT NULL and the CHECKs of a virtual column that has other values now. No rewrite tests them."""
+    if column.not_null and (not column.not_null_constraint or column.not_null_constraint.validated):
         await verify_not_null(ddl, table, column)
-    for check in table.checks:
-        if check.validated and column.id in columns_of(bind_stored(table, check.expression)):
-            await verify_check(ddl, table, check)
+    for check in checks_over(table, {column.id}):
+        await verify_check(ddl, table, check)
 
 
 async def keep_referenced(ddl: Ddl, target: Table) -> None:

@@ -7,7 +7,7 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTable).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from typing import Any, NamedTuple
 
@@ -17,6 +17,8 @@ from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
     Row,
+    check_tester,
+    checks_over,
     contains_nulls,
     duplicate,
     row_writer,
@@ -43,8 +45,13 @@ class Pair(NamedTuple):
 class Conversion:
     """The conversion of the rows of `old` to those of `new`."""
 
-    def __init__(self, ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None]) -> None:
-        """`columns` gives each column of the new layout from an old row; None: a fresh row number."""
+    def __init__(
+        self, ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None], changed: Collection[int] = ()
+    ) -> None:
+        """`columns` gives each column of the new layout from an old row; None: a fresh row number.
+
+        The CHECKs over the `changed` columns are tested.
+        """
         self.old, self.new = old, new
         self.rows = rows = row_writer(ddl, new)
         self.decode = row_codec(old).decode
@@ -56,6 +63,8 @@ class Conversion:
         self._ddl = ddl
         texts = [part.expression or "" for index in new.indexes for part in index.columns]
         texts += [index.predicate or "" for index in new.indexes]
+        checks = checks_over(new, changed)
+        texts += [check.expression for check in checks]
         self._runs_owners_code = ddl.owner != new.owner and any(map(routines_named, texts))
         self._context = ddl.ctx.execution
         self._functions = [column or _no_value for column in columns]
@@ -65,9 +74,10 @@ class Conversion:
             function if place in used else _no_value for place, function in enumerate(self._functions)
         ]
         self._required = [(rows.position[c.id], c.name) for c in new.columns if c.never_stores_null]
+        self.checks = [check_tester(ddl, new, check) for check in checks]
 
     async def row(self, source: Row) -> Row:
-        """The new row. Raises: 23502, and what its expressions raise."""
+        """The new row. Raises: 23502, 23514, and what its expressions raise."""
         row = tuple([function(source) for function in self._functions])
         at = self.numbered
         if at >= 0:
@@ -76,6 +86,10 @@ class Conversion:
         for position, name in self._required:
             if row[position] is None:
                 raise contains_nulls(self._ddl, self.new, name)
+        if self.checks:
+            with self._as_owner():
+                for test in self.checks:
+                    test(row)
         return row
 
     async def key(self, source: Row) -> bytes:
@@ -84,7 +98,7 @@ class Conversion:
         return self.rows.row_key(tuple([function(source) for function in self._key_functions]))
 
     def _as_owner(self) -> AbstractContextManager[None]:
-        """Index expressions run as the table's owner. USING and defaults are the statement's, and run as its user."""
+        """Indexes and CHECKs run as the table's owner. USING and defaults are the statement's, and run as its user."""
         return self._ddl.ctx.as_owner(self.new) if self._runs_owners_code else nullcontext()
 
     def pairs(self, row: Row) -> list[Pair]:
@@ -124,9 +138,14 @@ def _no_value(source: Row) -> None:
 
 
 async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Transaction | None = None) -> None:
-    """Write all rows into the new storage, with their entries; those that `reading` sees. Raises: 23505, 23502."""
+    """Write all rows into the new storage, with their entries; those that `reading` sees.
+
+    Raises: 23505, 23502, 23514.
+    """
     try:
         if conversion.is_plain and await copy_by_files(ddl, conversion.old, conversion.new, (), writer, reading):
+            if conversion.checks:  # workers evaluate no expressions
+                await _test_rows(ddl, conversion, reading)
             return
         async with aclosing(scan_rows(ddl, conversion.old, reading)) as chunks:
             async for chunk in chunks:
@@ -136,6 +155,13 @@ async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Tr
         await writer.verify()
     except DuplicateKeyError:
         raise await _found_twice(ddl, conversion, reading) from None
+
+
+async def _test_rows(ddl: Ddl, conversion: Conversion, reading: Transaction | None) -> None:
+    async with aclosing(scan_rows(ddl, conversion.old, reading)) as chunks:
+        async for chunk in chunks:
+            for _, source in chunk:
+                await conversion.row(source)
 
 
 def _add(conversion: Conversion, writer: BulkWriter, row: Row) -> bool:

@@ -8,7 +8,7 @@ nothing for it. A failure leaves the marker under which all of it was written (`
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,11 +32,14 @@ ROUNDS_MAX: Final = 20
 """When writers are as fast as the rounds, these end here."""
 
 
-async def rewrite(ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None]) -> Table:
+async def rewrite(
+    ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None], changed: Collection[int] = ()
+) -> Table:
     """Write every row of `old` into a new storage in the layout of `new`, with all its indexes.
 
     `columns` gives each column of the new layout from an old row; None: a fresh row number. Unless the table is locked
-    exclusively already, where a row goes to must not be volatile. Raises: 23505, 23502.
+    exclusively already, where a row goes to must not be volatile. The constraints over the `changed` columns are tested
+    again, some of them when the statement ends (`verification`). Raises: 23505, 23502, 23514.
     """
     new = replace(
         new,
@@ -46,7 +49,7 @@ async def rewrite(ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate |
         layouts=(new.layouts[-1],),
         columns=tuple(replace(c, missing=None) for c in new.columns),
     )
-    conversion = Conversion(ddl, old, new, columns)
+    conversion = Conversion(ddl, old, new, columns, changed)
     marker = codec.Dropped(new)
     if ddl.admits_writers(old):
         writer = BulkWriter(ddl, marker, BATCH_BESIDE_WRITERS)
@@ -59,15 +62,17 @@ async def rewrite(ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate |
         await ddl.store.row_numbers.continue_rowids(new.storage_id, old.storage_id or old.id)
     await ddl.mark_dropped(old)
     await ddl.put(new)
+    if changed:
+        ddl.changed_columns.setdefault(new.id, set()).update(c.name for c in new.columns if c.id in changed)
     return new
 
 
 async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Evaluate]) -> Table:
-    """`rewrite`, where `values` gives the columns that change and the others are copied."""
+    """`rewrite`, where `values` gives the columns that change or are new, and the others are copied."""
     kept = replace(new, layouts=(tuple(item for item in new.layouts[-1] if item[0] not in values),))
     copied = iter(copied_columns(old, kept))
     columns = [values[column_id] if column_id in values else next(copied) for column_id, _ in new.layouts[-1]]
-    return await rewrite(ddl, old, new, columns)
+    return await rewrite(ddl, old, new, columns, values.keys() & dict(old.layouts[-1]).keys())
 
 
 async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWriter) -> None:

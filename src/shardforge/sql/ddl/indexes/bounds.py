@@ -1,4 +1,4 @@
-"""The bounds of range partitions hold keys, as an index does. Their texts give these keys again by another library."""
+"""The bounds of partitions hold keys, as an index does. Their texts give these keys again by another library."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionColumn, overlapping
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.tables.partitions import check_rows, lock_whole, range_bound
+from shardforge.sql.ddl.tables.partitions import bound_of, check_rows, lock_whole
 from shardforge.sql.parse import parse
 from shardforge.sql.types.collation.orders import is_current, recorded, unrecorded, without_digest
 
@@ -21,8 +21,8 @@ async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
         bound = partition.bound
         if bound is not None and not bound.default:
             [statement] = parse(f"CREATE TABLE part PARTITION OF whole {bound.text}")
-            made = await range_bound(ddl, table, partition.name, statement.node["CreateStmt"]["partbound"])
-            bound = replace(bound, lower=made.lower, upper=made.upper)
+            made = await bound_of(ddl, table, partition.name, statement.node["CreateStmt"]["partbound"])
+            bound = replace(bound, lower=made.lower, upper=made.upper, keys=made.keys)
         found.append(replace(partition, bound=bound))
     return found
 

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
-from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
 from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.catalog.operator_classes import OF_EXTENSIONS, class_named, default_class
@@ -28,7 +27,7 @@ from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
-from shardforge.sql.ddl.tables.text_orders import renewed, with_order, with_text_order
+from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_order, with_text_order
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
@@ -43,9 +42,7 @@ _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
 
 async def create_index(ddl: Ddl, node: Node) -> str:
     """CREATE [UNIQUE] INDEX [IF NOT EXISTS]; CONCURRENTLY is `concurrently`'s."""
-    # PostgreSQL's is SHARE, which two may have. Here an index is part of its table's descriptor: the second one's would
-    # replace the first's.
-    defined = await define_index(ddl, node, TableLockMode.SHARE_ROW_EXCLUSIVE)
+    defined = await define_index(ddl, node, TableLockMode.SHARE)
     if defined is not None:
         before = ddl.catalog.table_by_id(defined[0].id)
         await build_index(ddl, *defined)
@@ -88,8 +85,6 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     include = tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", []))
     if not name:
         name = ddl.free_name(schema, index_names(ddl.catalog, table, parts, include=include))
-    if node.get("unique") and any(_is_nondeterministic_expression(table, part) for part in parts):
-        raise unsupported("a unique index over an expression with a nondeterministic collation")
     predicate = node.get("whereClause")
     oid = TableId(await ddl.new_oid())
     index = Index(
@@ -104,16 +99,13 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
         options=kept(options),
         nulls_not_distinct=bool(node.get("nulls_not_distinct")),
     )
+    check_nondeterministic(ddl, table, index)
     check_unique(table, index)
     if method in _IN_ORDER:
         check_kept(index)
     table = with_text_order(ddl, table, build.with_index(table, index))
     index = renewed(ddl, table, index)
     return build.replace_index(table, index), index
-
-
-def _is_nondeterministic_expression(table: Table, part: IndexColumn) -> bool:
-    return part.expression is not None and is_nondeterministic(part.collation or collation_below(table, part))
 
 
 def check_kept(index: Index) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from shardforge.encoding.keys import is_shape
 from shardforge.encoding.storedtypes import range_of, subtype_of
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, yield_point
@@ -27,9 +27,9 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import ExclusionDefinition
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
-from shardforge.sql.ddl.tables.text_orders import renewed
+from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed
 from shardforge.sql.execute.constraints.exclusions import Comparison, conflict_detail
-from shardforge.sql.pgdata import OperatorRow
+from shardforge.sql.pgdata import OperatorRow, operator_by_oid
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import families
@@ -45,8 +45,6 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
     elements = [element for element, _ in wanted.elements]
     check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": wanted.include})
     parts = tuple(index_part(ddl, table, element, method) for element in elements)
-    if any(part.sort_keys for part in parts):
-        raise unsupported("an exclusion constraint over a column with a nondeterministic collation")
     operators = tuple(
         _operator(ddl, part, names, method) for part, (_, names) in zip(parts, wanted.elements, strict=True)
     )
@@ -76,8 +74,16 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
     )
     if method in ("gist", "spgist"):
         check_kept(index)
+    check_nondeterministic(ddl, table, index)
     check_unique(table, index)
     return build.with_index(table, renewed(ddl, table, index))
+
+
+def operators_again(ddl: Ddl, index: Index) -> tuple[int, ...]:
+    """The operators of the same names, for an index whose columns have other types now. Raises: 42883, 42809."""
+    rows = filter(None, map(operator_by_oid, index.exclusion))
+    pairs = zip(index.columns, rows, strict=False)
+    return tuple(_operator(ddl, part, [row.oprname], index.method) for part, row in pairs)
 
 
 def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:
@@ -118,13 +124,17 @@ async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> 
 async def build_exclusion(ddl: Ddl, table: Table, index: Index) -> Table:
     """Fill the index of a new exclusion constraint. Raises: 23P01."""
     table = await build_index(ddl, table, index)
-    with ddl.ctx.as_owner(table):
-        await _verify(ddl, table, index)
+    await verify_exclusion(ddl, table, index)
     return table
 
 
-async def _verify(ddl: Ddl, table: Table, index: Index) -> None:
+async def verify_exclusion(ddl: Ddl, table: Table, index: Index) -> None:
     """Raises: 23P01 when two rows exclude each other."""
+    with ddl.ctx.as_owner(table):
+        await _compare_rows(ddl, table, index)
+
+
+async def _compare_rows(ddl: Ddl, table: Table, index: Index) -> None:
     entries = index_writer(ddl, table, index)
     comparison, guard = Comparison(entries), IndexSpace(table, guard_of(index))
     places, context = equal_places(index), ddl.ctx.execution

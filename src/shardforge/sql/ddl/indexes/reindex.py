@@ -31,6 +31,7 @@ from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import replace_index, with_index
 from shardforge.sql.ddl.tables.text_orders import renewed
+from shardforge.sql.ddl.tablespaces import check_tablespace
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.stored.chosen_names import object_names
 
@@ -99,9 +100,9 @@ def _options(node: Node) -> set[str]:
         if name not in _OPTIONS:
             raise QueryError(f'unrecognized REINDEX option "{name}"', "42601")
         text = value.get("String", {}).get("sval", "true")
-        if name == "tablespace" and text != "pg_default":
-            raise QueryError(f'tablespace "{text}" does not exist', "42704")
-        if is_on(option):
+        if name == "tablespace":
+            check_tablespace(text)
+        elif is_on(option):
             found.add(name)
     return found
 
@@ -219,13 +220,19 @@ async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = 
     if found is None or built is None or built[1].state != "public":
         return
     (table, old), (_, twin) = found, built
-    new = replace(old, number=twin.number, state="public", columns=twin.columns, computed_by=twin.computed_by)
+    new = replace(_with_entries_of(old, twin), state="public")
     state = "write_only" if old.state == "public" else old.state
     name = _twin_name(ddl, table, old, "ccold")
-    left = replace(twin, number=old.number, state=state, columns=old.columns, computed_by=old.computed_by, name=name)
+    left = replace(_with_entries_of(twin, old), state=state, name=name)
     with ddl.permitted():
         await ddl.put(replace(replace_index(replace_index(table, new), left), version=table.version + 1))
     _tell(ddl, old, verbose=verbose)
+
+
+def _with_entries_of(index: Index, other: Index) -> Index:
+    return replace(
+        index, number=other.number, columns=other.columns, computed_by=other.computed_by, scattered=other.scattered
+    )
 
 
 def _twin_name(ddl: Ddl, table: Table, index: Index, suffix: str) -> str:

@@ -1,7 +1,8 @@
 """ALTER TABLE ... ALTER COLUMN ... TYPE, of one column or several in one statement.
 
 All columns change together: the rows are written again once, and each USING sees the old values of all. What is defined
-over a changed column (defaults, checks, indexes, foreign keys) is bound again over the new types.
+over a changed column (defaults, checks, indexes, foreign keys) is bound again over the new types, and the
+rewrite tests it again.
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, ATExecAlterColumnType).
 """
 
@@ -15,19 +16,27 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
-from shardforge.sql.catalog.collations import is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import Column, ForeignKey, Index, IndexColumn, Table
+from shardforge.sql.catalog.collations import order_of
+from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
+from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_foreign_key, verify_rules_of
+from shardforge.sql.ddl.backfill.by_rows import (
+    Evaluate,
+    columns_of_index,
+    evaluator,
+    verify_virtual,
+)
 from shardforge.sql.ddl.backfill.by_workers import is_convertible
 from shardforge.sql.ddl.backfill.conversion import Taken
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.backfill.verification import foreign_keys_over
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import describe
+from shardforge.sql.ddl.drop.dependencies import Dependents, describe
+from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.indexes.create_index import require_class
+from shardforge.sql.ddl.indexes.exclusions import operators_again
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.privileges.policies import check_no_policy
 from shardforge.sql.ddl.replication.dependents import check_not_filtered
@@ -35,15 +44,14 @@ from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
-from shardforge.sql.ddl.tables.text_orders import renewed, with_text_order
+from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_text_order
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
-from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.stored.expressions import columns_of, is_volatile
-from shardforge.sql.stored.not_nulls import parents_of
+from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.registry import format_type
 
 
@@ -69,7 +77,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         columns[found.old.id] = found
     for column in columns.values():
         _check_not_generated_from(ddl, table, column.old)
-        _check_no_views(ddl, table, column.old)
+        _check_unused(ddl, table, column.old)
     refuse_stored(ddl, table)
     new = table
     for column in columns.values():
@@ -77,28 +85,28 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         _check_default(ddl, column.new)
     check_not_member(ddl, table, new.columns)
     written = {i: column for i, column in columns.items() if not column.kept}
-    new = with_text_order(ddl, table, _rebound(ddl, table, new))
+    new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns)))
     if written:  # all keys are made anew
-        new = replace(new, indexes=tuple(renewed(ddl, new, index) for index in new.indexes))
+        new = _with_new_keys(ddl, new, set(written))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
-    keys = _foreign_keys(ddl, new, {i: column.kept for i, column in columns.items()})
+    _check_foreign_keys(ddl, new, set(columns))
     if not written:
         await ddl.lock_exclusively(table)
         new = await ddl.revise(new)
     else:
         placed = {part.column_id for part in table.indexes[0].columns}
-        if any(i in placed and is_volatile(column.value) for i, column in written.items()):
+        is_numbered = new.indexes[0].id != table.indexes[0].id
+        if is_numbered or any(i in placed and is_volatile(column.value) for i, column in written.items()):
             await ddl.lock_exclusively(table)  # a row's new place could not be found again
         values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
         new = await rewrite_columns(ddl, table, new, values)
     await retext_statistics(ddl, new, new)
     for column in columns.values():
-        _check_no_views(ddl, table, column.old)  # none was made before the table was locked exclusively
+        _check_unused(ddl, table, column.old)  # none was made before the table was locked exclusively
         if column.new.virtual:
-            await verify_rules_of(ddl, new, column.new)
+            await verify_virtual(ddl, new, column.new)
         if column.new.identity and column.new.type_oid != column.old.type_oid:
             await _retype_sequence(ddl, new, column.new)
-    await _verify(ddl, new, keys)
     return new
 
 
@@ -153,15 +161,26 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     return Retyped(column, changed, value, "raw_default" not in node and same, "raw_default" not in node)
 
 
-def _check_no_views(ddl: Ddl, table: Table, column: Column) -> None:
+def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
+    """Raises: 0A000 if a definition reads the column, and is not bound again over its new type."""
     check_no_policy(table, column.id, column.name, [other for other in ddl.catalog.tables() if other.policies])
     for relation, view in sorted(ddl.catalog.queries(), key=lambda item: item[0].id):
         if (table.id, column.id) in view.depends_on_columns:
-            raise QueryError(
-                "cannot alter type of a column used by a view or rule",
-                "0A000",
-                detail=f'rule _RETURN on {describe(ddl, relation)} depends on column "{column.name}"',
-            )
+            raise _used("by a view or rule", f"rule _RETURN on {describe(ddl, relation)}", column)
+    for holder, rule in ruled(ddl.catalog):
+        if (table.id, column.id) in rule.depends_on_columns:
+            raise _used("by a view or rule", f"rule {rule.name} on {describe(ddl, holder)}", column)
+    plan = DropPlan()
+    Dependents(ddl, plan).of_column(table, column)
+    for _, trigger in plan.triggers.values():
+        raise _used("in a trigger definition", f"trigger {trigger.name} on {describe(ddl, table)}", column)
+    for routine in plan.routines.values():
+        raise _used("by a function or procedure", describe(ddl, routine), column)
+
+
+def _used(where: str, user: str, column: Column) -> QueryError:
+    detail = f'{user} depends on column "{column.name}"'
+    return QueryError(f"cannot alter type of a column used {where}", "0A000", detail=detail)
 
 
 def _check_not_generated_from(ddl: Ddl, table: Table, column: Column) -> None:
@@ -229,93 +248,70 @@ def _check_default(ddl: Ddl, column: Column) -> None:
         ) from None
 
 
-def _rebound(ddl: Ddl, old: Table, new: Table) -> Table:
-    """The new table's checks and indexes, bound over the new types."""
-    types = {column.id: column.type_oid for column in new.columns}
-
-    def text(stored: str) -> str:
-        return expressions.rewritten(ddl, new, new, stored)
-
-    def part(index: Index, before: IndexColumn) -> IndexColumn:
-        after = before
-        if before.expression is None:
-            after = replace(before, type_oid=types[before.column_id])
-        elif index.name:
-            bound = expressions.bind(ddl, new, before.expression)
-            after = replace(before, expression=text(before.expression), type_oid=bound.type)
-        if after.type_oid != before.type_oid:
-            build.require_order(after.type_oid, index.method)
-            if index.method not in ("btree", "hash") and not after.operator_class:
-                require_class(index.method, after.type_oid, CORE | {found.name for found in ddl.catalog.extensions})
-            if after.operator_class:
-                named = class_named(index.method, after.operator_class, after.type_oid)
-                if named == default_class(index.method, after.type_oid):
-                    after = replace(after, operator_class="")
-        if before.expression is None and not index.inverted:
-            kept = next(column.collation for column in new.columns if column.id == before.column_id)
-            if bool(before.sort_keys) != is_nondeterministic(before.collation or kept):
-                raise unsupported(
-                    f'a change to or from a nondeterministic collation while index "{index.name}" has the column',
-                    hint="Drop the index, and create it again afterwards.",
-                )
-        shown = before.collation or collation_below(old, before)
-        if before.collation and shown == (collation_below(new, after) or "default"):
-            after = replace(after, collation="")
-        return after
-
-    return replace(
-        new,
-        checks=tuple(replace(c, expression=text(c.expression)) for c in new.checks),
-        indexes=tuple(
-            replace(
-                index,
-                predicate=None if index.predicate is None else text(index.predicate),
-                columns=tuple(part(index, item) for item in index.columns),
-            )
-            for index in new.indexes
-        ),
+def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
+    """The new table's checks and indexes, bound over the new types. Raises what creating them would raise."""
+    indexes = tuple(
+        index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index)
+        for index in new.indexes
     )
+    checks = tuple(replace(check, expression=expressions.check(ddl, new, check.expression)[0]) for check in new.checks)
+    return replace(new, indexes=indexes, checks=checks)
 
 
-# ---- foreign keys --------------------------------------------------------------------------------
+def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index) -> Index:
+    index = replace(
+        before,
+        predicate=None if before.predicate is None else expressions.predicate(ddl, new, before.predicate),
+        columns=tuple(_rebound_part(ddl, old, new, before.method, part) for part in before.columns),
+    )
+    return replace(index, exclusion=operators_again(ddl, index))
 
 
-async def verify_keys_over(ddl: Ddl, table: Table, column: Column) -> None:
-    """Verify the foreign keys from and to a column that has other values now. Raises: 23503."""
-    await _verify(ddl, table, _foreign_keys(ddl, table, {column.id: False}))
-    for whole in parents_of(ddl.catalog, table) if table.bound else ():
-        await verify_keys_over(ddl, whole, build.existing_column(whole, column.name))
+def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexColumn) -> IndexColumn:
+    if before.expression is None:
+        after = replace(before, type_oid=column_of(new, before.column_id).type_oid)
+    else:
+        column_id, text, type_oid = expressions.index_key(ddl, new, before.expression)
+        if column_id:  # a cast has become needless, but the stored entries are those of an expression
+            text = quote_identifier(column_of(new, column_id).name)
+        after = replace(before, expression=text, type_oid=type_oid)
+    if after.type_oid != before.type_oid:
+        build.require_order(after.type_oid, method)
+        if method not in ("btree", "hash") and not after.operator_class:
+            require_class(method, after.type_oid, CORE | {found.name for found in ddl.catalog.extensions})
+        if after.operator_class:
+            named = class_named(method, after.operator_class, after.type_oid)
+            if named == default_class(method, after.type_oid):
+                after = replace(after, operator_class="")
+    shown = before.collation or collation_below(old, before)
+    if before.collation and shown == (collation_below(new, after) or "default"):
+        after = replace(after, collation="")
+    return after
 
 
-def _foreign_keys(ddl: Ddl, new: Table, kept: dict[int, bool]) -> list[tuple[int, ForeignKey]]:
-    """(table, foreign key) of those to verify again. Raises: 42804 when a key compares its columns no longer.
-
-    `kept` says of each changed column whether its values are the same.
-    """
-    found: list[tuple[int, ForeignKey]] = []
-    sources = {oid: ddl.catalog.table_by_id(oid) for oid in {new.id, *new.referenced_by}}
-    sources[new.id] = new
-    for source in filter(None, sources.values()):
-        for key in source.foreign_keys:
-            own = {*key.columns} if source.id == new.id else set()
-            theirs = {*key.target_columns} if key.target == new.id else set()
-            changed = (own | theirs) & kept.keys()
-            if not changed:
-                continue
-            target = new if key.target == new.id else ddl.catalog.table_by_id(key.target)
-            assert target is not None, "a referenced table cannot be dropped alone"
-            check_comparable(source, key, target)
-            if key.validated and not all(kept[i] for i in changed):
-                found.append((source.id, key))
-    return found
+def _with_new_keys(ddl: Ddl, table: Table, changed: set[int]) -> Table:
+    """The table with the orders that its indexes get now. Raises: 0A000 for one that a constraint cannot have."""
+    table = replace(table, indexes=tuple(renewed(ddl, table, index) for index in table.indexes))
+    for index in table.indexes:
+        if not changed.isdisjoint(columns_of_index(table, index)):
+            check_nondeterministic(ddl, table, index)
+            _check_pattern_classes(index)
+    key, *others = table.indexes
+    if not any(part.sort_keys for part in key.columns):
+        return table
+    key = replace(key, number=key.id, primary=False, declared_primary=True)
+    return build.add_rowid(replace(table, indexes=(*others, key)))
 
 
-async def _verify(ddl: Ddl, table: Table, keys: list[tuple[int, ForeignKey]]) -> None:
-    for source_id, key in keys:
-        for oid in {source_id, key.target} - {table.id}:
-            other = ddl.existing_table(oid)  # tables with a foreign key cannot be dropped alone
-            await ddl.lock(other, TableLockMode.SHARE_ROW_EXCLUSIVE)
-        source, target = ddl.catalog.table_by_id(source_id), ddl.catalog.table_by_id(key.target)
-        assert source is not None, "it is locked"
-        assert target is not None, "it is locked"
-        await verify_foreign_key(ddl, source, key, target)
+def _check_pattern_classes(index: Index) -> None:
+    for part in index.columns:
+        if part.sort_keys and part.operator_class.endswith("_pattern_ops"):
+            message = f'nondeterministic collations are not supported for operator class "{part.operator_class}"'
+            raise QueryError(message, "0A000")
+
+
+def _check_foreign_keys(ddl: Ddl, new: Table, attnums: set[int]) -> None:
+    """Raises: 42804 when a foreign key from or to these columns can compare its columns no longer."""
+    for source, key in foreign_keys_over(ddl, new, attnums):
+        if not key.parent:  # a partition may not have its new types yet, and its table has the same key
+            build.check_key_columns(ddl, source, key, new if key.target == new.id else ddl.existing_table(key.target))

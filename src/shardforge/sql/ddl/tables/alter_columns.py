@@ -23,7 +23,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
     evaluator,
     has_rows,
     verify_check,
-    verify_rules_of,
+    verify_virtual,
 )
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
@@ -60,9 +60,11 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
         return table
     definition = Definition()
     wanted = read_column(ddl, node, table.name, definition)
+    definition.merge_repeated()
     extras = build.Extras()
     before = table
     table = await build.add_column(ddl, table, wanted, extras)
+    table = build.add_default(ddl, table, wanted, extras.sequences)
     table = build.add_generated(ddl, table, wanted)
     if not node.get("inherited"):
         table = with_not_nulls(ddl, table, definition.not_nulls, parents_of(ddl.catalog, table))
@@ -93,7 +95,7 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
     new = replace(new, layouts=(*new.layouts, build.row_layout(new)))
     if column.virtual:
         await ddl.lock_exclusively(old)
-        await verify_rules_of(ddl, new, column)
+        await verify_virtual(ddl, new, column)
         return await ddl.revise(new)
     value = _new_value(ddl, old, new, column)
     if value is not None and (not value.constant or is_row_type(element_of(column.type_oid) or column.type_oid)):

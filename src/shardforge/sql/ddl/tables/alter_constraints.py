@@ -17,6 +17,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
 )
 from shardforge.sql.catalog.inheritance import Descent
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import (
     build_index,
     keep_referenced,
@@ -110,8 +111,8 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
             indexes = tuple(named if i.id == taken.id else i for i in table.indexes)
             return await ddl.revise(table, indexes=indexes)
         table = await remove_index(ddl, table, taken)
-    if not wanted.primary or wanted.deferrable:
-        before = table
+    if not build.places_rows(table, wanted):
+        before = table = await ddl.lock_exclusively(table)
         table = await build.add_key(ddl, table, wanted)
         for column in table.columns:
             if column.not_null and column not in before.columns:
@@ -247,7 +248,8 @@ async def validate_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
             return await ddl.revise(table, checks=checks)
     for key in table.foreign_keys:
         if key.name == name:
-            await verify_foreign_key(ddl, table, key, _target_of(ddl, key))
+            target = await ddl.lock(_target_of(ddl, key), TableLockMode.ROW_SHARE)
+            await verify_foreign_key(ddl, table, key, target)
             keys = tuple(replace(k, validated=True) if k.oid == key.oid else k for k in table.foreign_keys)
             return await ddl.revise(table, foreign_keys=keys)
     if any(index.constraint and index.name == name for index in table.indexes):

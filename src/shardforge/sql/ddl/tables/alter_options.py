@@ -21,7 +21,9 @@ from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.replication.dependents import naming
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
-from shardforge.sql.ddl.tables.storage_options import changed_options, kept, named_options, sharding_of
+from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
+from shardforge.sql.ddl.tables.text_orders import with_placement
+from shardforge.sql.ddl.tablespaces import check_tablespace
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
 
@@ -65,6 +67,7 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
     new = replace(table, options=kept(options))
     if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
         new = replace(new, sharding=sharding)
+        new = replace(new, indexes=tuple(with_placement(ddl, new, index) for index in new.indexes))
         return await rewrite(ddl, table, new, copied_columns(table, new))
     return await ddl.revise(new)
 
@@ -73,7 +76,15 @@ async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
     """SET STATISTICS, SET STORAGE, and SET and RESET (...) of a column, which mean nothing here. Raises: 42703."""
     if "name" not in command:
         raise QueryError("cannot refer to non-index column by number", "0A000")
-    build.existing_column(table, command["name"])
+    column = build.existing_column(table, command["name"])
+    if command["subtype"] == "AT_SetStorage":
+        check_storage(command["def"]["String"]["sval"], column.type_oid)
+    return table
+
+
+async def set_tablespace(ddl: Ddl, table: Table, command: Node) -> Table:
+    """SET TABLESPACE, to the one that the table is in. Raises: 42704, 22023."""
+    check_tablespace(command["name"])
     return table
 
 

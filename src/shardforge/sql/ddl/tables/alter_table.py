@@ -42,7 +42,7 @@ from shardforge.sql.ddl.tables.partition_changes import (
     passed_commands,
 )
 from shardforge.sql.ddl.tables.partition_rules import check_commands
-from shardforge.sql.ddl.tables.partitions import pass_on
+from shardforge.sql.ddl.tables.partitions import pass_on, pass_on_losses
 from shardforge.sql.ddl.tables.storage_options import changed_options, kept
 from shardforge.sql.ddl.usertypes.composite_types import alter_composite
 from shardforge.sql.ddl.views.options import alter_view_options
@@ -89,6 +89,7 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_SetOptions": (5, options.tune_column),
     "AT_ResetOptions": (5, options.tune_column),
     "AT_SetStorage": (5, options.tune_column),
+    "AT_SetTableSpace": (5, options.set_tablespace),
     "AT_SetLogged": (5, options.set_logged),
     "AT_SetUnLogged": (5, options.set_logged),
     "AT_ClusterOn": (5, options.cluster_on),
@@ -109,6 +110,8 @@ _REWRITING: Final = frozenset(
     {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
 )
 """The commands that may rewrite rows, and then admit writers. Otherwise each locks the table exclusively itself."""
+
+_CHANGING_VALUES: Final = ("AT_AlterColumnType", "AT_SetExpression")
 
 
 async def alter_table(ddl: Ddl, node: Node) -> str:
@@ -131,8 +134,11 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     if not isinstance(found, Table) or (found.partitioning is None and found.bound is None):
         return await _alter(ddl, node)
     only = not node["relation"].get("inh")
-    await check_commands(ddl, found, [item["AlterTableCmd"] for item in node["cmds"]], only=only)
+    commands = [item["AlterTableCmd"] for item in node["cmds"]]
+    await check_commands(ddl, found, commands, only=only)
     tag = await _alter(ddl, node)
+    if commands[0]["subtype"] == "AT_AttachPartition":  # it stands alone, and the other partitions need no lock
+        return tag
     now = ddl.catalog.table_by_id(found.id)
     if now is not None and now.partitioning is not None:
         if only:  # the partitions lose the keys that their table has lost, and get none of its new ones
@@ -145,6 +151,8 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
 async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -> None:
     """Carry the commands out on each partition, and give it what its table has got."""
     commands = passed_commands(before, table, [item["AlterTableCmd"] for item in node["cmds"]])
+    if any(command["subtype"] in _CHANGING_VALUES for command in commands):
+        await pass_on_losses(ddl, before)  # a dropped key must not refuse the new values
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table) if commands else ():
             known = await ddl.lock(partition, ddl.strongest_lock(table))
@@ -315,6 +323,9 @@ async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, comm
 async def _alter_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
     if command["subtype"] == "AT_SetStatistics":
         options.check_index_statistics(found.table, found.index, command)
+        return
+    if command["subtype"] == "AT_SetTableSpace":
+        await options.set_tablespace(ddl, found.table, command)
         return
     if command["subtype"] not in ("AT_SetRelOptions", "AT_ResetRelOptions"):
         raise unsupported(f"ALTER INDEX ... {_action(command['subtype'])}")

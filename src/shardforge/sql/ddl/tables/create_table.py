@@ -34,11 +34,13 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.inheritance import merge, read_parents, tell_parents, with_heritage
 from shardforge.sql.ddl.tables.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
+from shardforge.sql.ddl.tables.own_names import finding
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
 from shardforge.sql.ddl.tables.text_orders import first_text_order, with_text_order
 from shardforge.sql.ddl.tables.typed_tables import table_type
+from shardforge.sql.ddl.tablespaces import DEFAULT_TABLESPACE, check_tablespace
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.types.registry import type_by_oid
 
@@ -114,8 +116,7 @@ def _refuse(node: Node) -> None:
         raise QueryError("specifying a table access method is not supported on a partitioned table", "0A000")
     if node.get("accessMethod", "heap") != "heap":
         raise QueryError(f'access method "{node["accessMethod"]}" does not exist', "42704")
-    if node.get("tablespacename", "pg_default") != "pg_default":
-        raise QueryError(f'tablespace "{node["tablespacename"]}" does not exist', "42704")
+    check_tablespace(node.get("tablespacename", DEFAULT_TABLESPACE))
 
 
 def _on_commit(schema: Schema, option: str | None) -> str:
@@ -170,17 +171,18 @@ async def _build(
         seen.add(column.name)
         table = await build.add_column(ddl, table, column, extras)
     for column in definition.columns:
+        table = build.add_default(ddl, table, column, extras.sequences)
         table = build.add_generated(ddl, table, column)
     if partition_by is not None:
         partitioning = partitions.read_partitioning(ddl, table, partition_by)
         table = with_text_order(ddl, table, replace(table, partitioning=partitioning))
     inherited = {check.name for check in definition.checks if check.inherited}
     for check in definition.checks:
-        if check.name in inherited and not check.inherited:
-            table = await build.restate_check(ddl, table, check)
-        else:
-            table = await build.add_check(ddl, table, check)
-    for key in sorted(definition.keys, key=lambda key: not key.primary):
+        add = build.restate_check if check.name in inherited and not check.inherited else build.add_check
+        with finding(ddl, (table, *extras.sequences), check.expression):
+            table = await add(ddl, table, check)
+    definition.merge_repeated()
+    for key in definition.keys:
         if key.using_index is not None:
             raise QueryError("cannot use an existing index in CREATE TABLE", "0A000")
         read_options(key.options, index=True)

@@ -6,8 +6,9 @@ column, as PostgreSQL does. Source: PostgreSQL 15, src/backend/parser/parse_util
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.tree import OutputColumn
@@ -16,6 +17,7 @@ from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, position_of, strings
+from shardforge.sql.ddl.tables.storage_options import check_storage
 from shardforge.sql.ddl.types import column_type, serial_type
 from shardforge.sql.types.registry import format_type
 
@@ -79,6 +81,8 @@ class KeyDefinition:
     nulls_not_distinct: bool = False
     position: int = 0
     """Where it stands in the statement, for errors."""
+    copied: bool = False
+    """Whether it comes from another table, and is not written in the statement."""
 
 
 @dataclass(slots=True)
@@ -151,6 +155,44 @@ class Definition:
     with_options: set[str] = field(default_factory=set)
     """The columns that `read_column_options` has read."""
 
+    def merge_repeated(self) -> None:
+        """Keep one of the keys and exclusions that are written alike. It gets the first name that one of them has."""
+        self.keys = _merged(sorted(self.keys, key=lambda key: not key.primary), _is_same_key)
+        self.exclusions = _merged(self.exclusions, _is_same_exclusion)
+
+
+Indexed = TypeVar("Indexed", KeyDefinition, ExclusionDefinition)
+
+
+def _merged(written: list[Indexed], is_same: Callable[[Indexed, Indexed], bool]) -> list[Indexed]:
+    kept: list[Indexed] = []
+    for one in written:
+        earlier = next((other for other in kept if is_same(other, one)), None)
+        if earlier is None:
+            kept.append(one)
+        else:
+            earlier.name = earlier.name or one.name
+    return kept
+
+
+def _is_same_key(earlier: KeyDefinition, key: KeyDefinition) -> bool:
+    if key.primary or key.copied or earlier.copied:  # a second primary key is an error
+        return False
+    facts = ("columns", "include", "using_index", "deferrable", "initially_deferred", "nulls_not_distinct")
+    return all(getattr(earlier, fact) == getattr(key, fact) for fact in facts)
+
+
+def _is_same_exclusion(earlier: ExclusionDefinition, one: ExclusionDefinition) -> bool:
+    facts = ("method", "elements", "predicate", "include", "deferrable", "initially_deferred")
+    return all(_unplaced(getattr(earlier, fact)) == _unplaced(getattr(one, fact)) for fact in facts)
+
+
+def _unplaced(node: object) -> object:
+    """A parse tree without the positions of its parts."""
+    if isinstance(node, dict):
+        return {name: _unplaced(value) for name, value in node.items() if name != "location"}
+    return [_unplaced(item) for item in node] if isinstance(node, list | tuple) else node
+
 
 def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDefinition:
     """Collect a ColumnDef with its constraints into the definition."""
@@ -162,6 +204,8 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
         type_oid, typmod, domain = column_type(ddl, node["typeName"], name)
     column = ColumnDefinition(name, type_oid, typmod, domain=domain, serial=bool(serial), not_null=bool(serial))
     column.collation = column_collation(ddl, node, type_oid, domain)
+    if "storage_name" in node:
+        check_storage(node["storage_name"], type_oid)
     into.columns.append(column)
     _Constraints(table, column, into, nullability=True if serial else None).read(
         [item["Constraint"] for item in node.get("constraints", [])]

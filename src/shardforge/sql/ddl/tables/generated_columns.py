@@ -11,12 +11,11 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_rules_of
+from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_virtual
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.replication.dependents import naming_column
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.alter_column_type import verify_keys_over
 
 
 def generator(ddl: Ddl, old: Table, column: Column) -> Evaluate:
@@ -35,12 +34,9 @@ async def set_expression(ddl: Ddl, table: Table, command: Node) -> Table:
     column = replace(column, generated=expressions.generated(ddl, table, column, command["def"]))
     new = build.replace_column(table, column)
     if column.virtual:
-        new = await ddl.revise(new)
-    else:
-        new = await rewrite_columns(ddl, table, new, {column.id: generator(ddl, table, column)})
-    await verify_rules_of(ddl, new, column)
-    await verify_keys_over(ddl, new, column)
-    return new
+        await verify_virtual(ddl, new, column)
+        return await ddl.revise(new)
+    return await rewrite_columns(ddl, table, new, {column.id: generator(ddl, table, column)})
 
 
 async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:

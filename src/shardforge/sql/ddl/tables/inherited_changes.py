@@ -62,12 +62,13 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
         same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
+        await _pass_lost_checks(ddl, before, only=only)  # before new values are tested
         retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
         early = retyped if read_by_using(commands) else []  # before the descendants lose the columns that USING reads
         await _alter_descendants(ddl, found, node, [] if only else early, alter)
         await _pass_columns(ddl, before, node, commands, alter, only=only)
         await _alter_descendants(ddl, found, node, [] if only else [one for one in same if one not in early], alter)
-        await _pass_checks(ddl, before, only=only)
+        await _pass_new_checks(ddl, before)
     return tag
 
 
@@ -201,19 +202,32 @@ async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
 # ---- CHECKs --------------------------------------------------------------------------------------
 
 
-async def _pass_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
-    """Add to and drop from the children the CHECKs that their parent has got and lost since `before`."""
+def _checks_beyond(table: Table, other: Table) -> list[Check]:
+    """The inheritable CHECKs that one version of a table has, and another has not."""
+    known = {check.oid for check in other.checks}
+    return [check for check in table.checks if check.oid not in known and not check.no_inherit]
+
+
+async def _pass_lost_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
+    """Drop from the children the CHECKs that their parent has lost since `before`."""
     table = ddl.existing_table(before.id)
-    old, new = {check.oid for check in before.checks}, {check.oid for check in table.checks}
-    added = [check for check in table.checks if check.oid not in old and not check.no_inherit]
-    gone = [check for check in before.checks if check.oid not in new and not check.no_inherit]
-    for child in children_of(ddl.catalog, table) if added or gone else ():
-        start = child = await ddl.lock_exclusively(child)
+    gone = _checks_beyond(before, table)
+    for known in children_of(ddl.catalog, table) if gone else ():
+        start = child = await ddl.lock_exclusively(known)
         for check in gone:
             child = await _without_parents_check(ddl, child, check, only=only)
+        await _pass_lost_checks(ddl, start, only=False)
+
+
+async def _pass_new_checks(ddl: Ddl, before: Table) -> None:
+    """Add to the children the CHECKs that their parent has got since `before`."""
+    table = ddl.existing_table(before.id)
+    added = _checks_beyond(table, before)
+    for known in children_of(ddl.catalog, table) if added else ():
+        start = child = await ddl.lock_exclusively(known)
         for check in added:
             child = await _with_parents_check(ddl, child, check)
-        await _pass_checks(ddl, start, only=False)
+        await _pass_new_checks(ddl, start)
 
 
 def _named(table: Table, check: Check) -> Check | None:

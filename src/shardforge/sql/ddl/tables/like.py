@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, IndexColumn, Table, View
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, range_name, schema_of
 from shardforge.sql.ddl.tables import table_builder as build
@@ -38,7 +39,7 @@ STATISTICS: Final = 128
 
 async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]:
     """Collect the source's columns and checks; returns what `finish_like` needs."""
-    source = _source(ddl, node["relation"])
+    source = await _source(ddl, node["relation"])
     wanted = int(node.get("options", 0))
     for column in build.visible_columns(source):
         require_storable(ddl, column.type_oid)
@@ -70,10 +71,11 @@ def key_like(table: Table, index: Index) -> KeyDefinition:
         deferrable=index.deferrable,
         initially_deferred=index.initially_deferred,
         nulls_not_distinct=index.nulls_not_distinct,
+        copied=True,
     )
 
 
-def _source(ddl: Ddl, node: Node) -> Table:
+async def _source(ddl: Ddl, node: Node) -> Table:
     """The table that LIKE names, or one that stands for a view or composite type. Raises: 42P01, 42809, 42501."""
     found = find(ddl, node) or ddl.catalog.row_type(ddl.catalog.user_type(*range_name(ddl, node), ddl.search_path))
     if found is None:
@@ -84,8 +86,10 @@ def _source(ddl: Ddl, node: Node) -> Table:
     if ddl.ctx.access is not None:
         ddl.ctx.access.require(found, "U" if isinstance(found, CompositeType) else "r")
     if isinstance(found, CompositeType):
-        found = View(TableId(found.id), found.name, found.schema_id, "", found.columns)
-    return found.as_table() if isinstance(found, View) else found
+        found = await ddl.lock_type(found, TableLockMode.ACCESS_SHARE)
+        return View(TableId(found.id), found.name, found.schema_id, "", found.columns).as_table()
+    locked = await ddl.lock(found, TableLockMode.ACCESS_SHARE)
+    return locked.as_table() if isinstance(locked, View) else locked
 
 
 def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefinition:

@@ -12,6 +12,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.pgdata import operator_by_oid
 from shardforge.sql.stored.expressions import columns_of
+from shardforge.sql.types.collation.orders import unrecorded
 
 
 def columns_in(ddl: Ddl, table: Table, part: PartitionColumn) -> set[int]:
@@ -43,8 +44,10 @@ def check_unique(table: Table, index: Index) -> None:
             "0A000",
             detail=f"{word} constraints cannot be used when partition keys include expressions.",
         )
-    held = {part.column_id for part in index.columns}
     for part in table.partitioning.columns:
+        # Texts that the index takes for equal must lie in one partition.
+        orders = {"", unrecorded(part.recorded_sort_keys)}
+        held = {own.column_id for own in index.columns if unrecorded(own.sort_keys) in orders}
         column = next(column for column in table.columns if column.id == part.column_id)
         if part.column_id in held and index.exclusion:
             _check_equality(index, column)

@@ -18,6 +18,7 @@ from shardforge.ids import TableId
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.partitions import attnums_in, partitions_of
 from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
@@ -53,9 +54,12 @@ from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.stored.chosen_names import index_names, object_names
+from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.collation.orders import recorded, without_digest
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.virtual.indexes import is_valid
+from shardforge.versions import ClusterVersion
 
 _STRATEGIES: Final = {
     "PARTITION_STRATEGY_LIST": LIST,
@@ -85,10 +89,14 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
         part = index_part(ddl, table, element, "btree")
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
-        if part.sort_keys:
-            raise unsupported("partitioning by a column with a nondeterministic collation")
         column = PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
-        columns.append(replace(column, order=part.order, digest=part.digest) if strategy == RANGE else column)
+        if is_nondeterministic(collation := part.collation or collation_below(table, part)):
+            ddl.require(ClusterVersion.V0_5, "partitioning by a nondeterministic collation")
+            order, digest = without_digest(recorded(order_of(collation)))
+            column = replace(column, order=order, digest=digest)
+        elif strategy == RANGE:
+            column = replace(column, order=part.order, digest=part.digest)
+        columns.append(column)
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
     return Partitioning(strategy, tuple(columns))
 
@@ -111,24 +119,7 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
     partitioning = parent.partitioning
     if partitioning is None:
         raise QueryError(f'"{parent.name}" is not partitioned', "42P17")
-    strategy = partitioning.strategy
-    if node.get("is_default"):
-        if strategy == HASH:
-            raise QueryError("a hash-partitioned table may not have a default partition", "42P16")
-        bound = PartitionBound(parent.id, "DEFAULT", default=True)
-    elif node["strategy"] != strategy:
-        raise QueryError(f"invalid bound specification for a {_NAMES[strategy]} partition", "42P16")
-    elif strategy == HASH:
-        bound = _hash_bound(parent, node)
-    elif strategy == LIST:
-        [column] = partitioning.columns
-        encode = bound_encoder([column])
-        values = [await _value(ddl, parent, column, datum) for datum in node["listdatums"]]
-        texts = dict.fromkeys(_shown(value, column.type_oid) for value in values)
-        keys = tuple(dict.fromkeys(encode([value]) for value in values))
-        bound = PartitionBound(parent.id, f"FOR VALUES IN ({', '.join(texts)})", keys=keys)
-    else:
-        bound = await range_bound(ddl, parent, name, node)
+    bound = await bound_of(ddl, parent, name, node)
     others = [(part.name, part.bound) for part in partitions_of(ddl.catalog, parent) if part.bound]
     clash = overlapping(partitioning, bound, others)
     if clash is not None and bound.default:
@@ -139,6 +130,28 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
         if part.bound is not None and part.bound.default:  # it takes fewer rows from now on
             await lock_whole(ddl, part)
     return bound
+
+
+async def bound_of(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
+    """FOR VALUES of the partition `name`, whatever the others have. Raises: 42P16, 42P17, 42804."""
+    assert parent.partitioning is not None, "checked by the caller"
+    strategy = parent.partitioning.strategy
+    if node.get("is_default"):
+        if strategy == HASH:
+            raise QueryError("a hash-partitioned table may not have a default partition", "42P16")
+        return PartitionBound(parent.id, "DEFAULT", default=True)
+    if node["strategy"] != strategy:
+        raise QueryError(f"invalid bound specification for a {_NAMES[strategy]} partition", "42P16")
+    if strategy == HASH:
+        return _hash_bound(parent, node)
+    if strategy == RANGE:
+        return await _range_bound(ddl, parent, name, node)
+    [column] = parent.partitioning.columns
+    encode = bound_encoder([column])
+    values = [await _value(ddl, parent, column, datum) for datum in node["listdatums"]]
+    texts = dict.fromkeys(_shown(value, column.type_oid) for value in values)
+    keys = tuple(dict.fromkeys(encode([value]) for value in values))
+    return PartitionBound(parent.id, f"FOR VALUES IN ({', '.join(texts)})", keys=keys)
 
 
 async def lock_whole(ddl: Ddl, table: Table) -> Table:
@@ -161,8 +174,7 @@ def _hash_bound(parent: Table, node: Node) -> PartitionBound:
     return PartitionBound(parent.id, text, modulus=modulus, remainder=remainder)
 
 
-async def range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
-    """FROM and TO of the partition `name`, whatever the others have. Raises: 42P16, 42P17, 42804."""
+async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionBound:
     assert parent.partitioning is not None, "checked by the caller"
     for word, datums in (("FROM", node["lowerdatums"]), ("TO", node["upperdatums"])):
         if len(datums) != len(parent.partitioning.columns):
@@ -296,6 +308,18 @@ async def pass_on(ddl: Ddl, before: Table) -> None:
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table):
             await _conform(ddl, table, await ddl.lock(partition, mode), before, empty=False)
+
+
+async def pass_on_losses(ddl: Ddl, before: Table) -> None:
+    """Take from the partitions what their table has lost since `before`, and give them nothing new yet."""
+    now = ddl.existing_table(before.id)
+    both = replace(
+        before,
+        indexes=(*before.indexes, *now.indexes),
+        checks=(*before.checks, *now.checks),
+        foreign_keys=(*before.foreign_keys, *now.foreign_keys),
+    )
+    await pass_on(ddl, both)
 
 
 async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:

@@ -29,6 +29,7 @@ from shardforge.sql.catalog.descriptors import (
     Sequence,
     Table,
 )
+from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import default_class
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
@@ -41,13 +42,15 @@ from shardforge.sql.ddl.tables.definition import (
     ForeignKeyDefinition,
     KeyDefinition,
 )
+from shardforge.sql.ddl.tables.own_names import finding
 from shardforge.sql.ddl.tables.partition_keys import check_unique
-from shardforge.sql.ddl.tables.text_orders import with_order, with_text_order
+from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, with_order, with_text_order
 from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
+from shardforge.versions import ClusterVersion
 
 INT8 = 20
 
@@ -121,7 +124,7 @@ def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
 
 
 async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: Extras) -> Table:
-    """The table with one more column, its default bound and its sequence planned. Raises: 42701."""
+    """The table with one more column, and its sequence planned. Raises: 42701."""
     yield_point()  # a table may have 1,600, and each looks at those before it
     others = [c for c in table.columns if not c.hidden]
     if wanted.name in [c.name for c in others if not c.dropped]:
@@ -148,13 +151,21 @@ async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: E
         collation=wanted.collation,
         domain=wanted.domain,
     )
-    if wanted.default is not None:
-        column = replace(column, default=expressions.default(ddl, table, column, wanted.default))
     comments = table.column_comments
     if wanted.comment is not None:
         comments = {**comments, column_id: wanted.comment}
     hidden = [c for c in table.columns if c.hidden]
     return replace(table, columns=(*others, column, *hidden), column_comments=comments)
+
+
+def add_default(ddl: Ddl, table: Table, wanted: ColumnDefinition, sequences: list[Sequence]) -> Table:
+    """The table with a column's default, if it has one. It may name the table, and these new sequences."""
+    if wanted.default is None:
+        return table
+    column = existing_column(table, wanted.name)
+    with finding(ddl, (table, *sequences), wanted.default):
+        default = expressions.default(ddl, table, column, wanted.default)
+    return replace_column(table, replace(column, default=default))
 
 
 def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
@@ -284,10 +295,7 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
             _check_key_not_null(table, column)
             table = replace_column(table, replace(column, not_null=True))
     oid = TableId(await ddl.new_oid())
-    placing = wanted.primary and not wanted.deferrable
-    if (wanted.primary or wanted.deferrable) and any(is_nondeterministic(c.collation) for c in columns):
-        word = "PRIMARY KEY" if wanted.primary else "a deferrable UNIQUE constraint"
-        raise unsupported(f"{word} over a column with a nondeterministic collation", hint="Use UNIQUE.")
+    placing = places_rows(table, wanted)
     index = Index(
         id=oid,
         name=name,
@@ -304,10 +312,17 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
         declared_primary=wanted.primary and not placing,
         nulls_not_distinct=wanted.nulls_not_distinct,
     )
+    check_nondeterministic(ddl, table, index)
     check_unique(table, index)
     if placing:
         return replace(table, indexes=(index, *table.indexes))
     return with_index(table, index)
+
+
+def places_rows(table: Table, wanted: KeyDefinition) -> bool:
+    """Whether rows are kept under a key. Under another primary key they keep their hidden numbers."""
+    collations = [column.collation for column in visible_columns(table) if column.name in wanted.columns]
+    return wanted.primary and not wanted.deferrable and not any(map(is_nondeterministic, collations))
 
 
 def _check_key_not_null(table: Table, column: Column) -> None:
@@ -468,7 +483,7 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
         enforced=wanted.enforced,
         delete_columns=_delete_columns(table, columns, wanted),
     )
-    check_comparable(table, key, target)
+    check_key_columns(ddl, table, key, target)
     if target.id != table.id:
         may_reference(ddl, target, key.target_columns)
     table = replace(table, foreign_keys=(*table.foreign_keys, key))
@@ -478,6 +493,18 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
         target, referenced_by=_with(target.referenced_by, table.id), version=target.version + 1
     )
     return table
+
+
+def check_key_columns(ddl: Ddl, source: Table, key: ForeignKey, target: Table) -> None:
+    """Raises: 42804, 42P21 or 0A000 unless a foreign key can compare its columns with the referenced ones."""
+    check_comparable(source, key, target)
+    for own, other in zip(key.columns, key.target_columns, strict=True):
+        collations = {column_of(source, own).collation, column_of(target, other).collation}
+        if len(collations) > 1 and any(map(is_nondeterministic, collations)):
+            if ddl.catalog.database.postgresql_version >= 18:
+                detail = "If either collation is nondeterministic, then both collations have to be the same."
+                raise QueryError(f'foreign key constraint "{key.name}" cannot be implemented', "42P21", detail=detail)
+            ddl.require(ClusterVersion.V0_5, "a foreign key between a nondeterministic collation and another one")
 
 
 def _delete_columns(table: Table, columns: list[Column], wanted: ForeignKeyDefinition) -> tuple[int, ...]:

@@ -6,14 +6,17 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.keyspace import is_misplaced
 from shardforge.sql.catalog.sharing.libraries import expressions_of, has_unchecked_expressions
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
+from shardforge.versions import ClusterVersion
 
 
 def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
@@ -34,6 +37,21 @@ def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree")
     return replace(part, sort_keys="", order=order, digest=digest)
 
 
+def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
+    """Raises: 0A000 for a constraint that would have to compare by a nondeterministic collation, and cannot."""
+    loose = [part for part in index.columns if is_nondeterministic(part.collation or collation_below(table, part))]
+    if not loose or not index.name:
+        return
+    if index.exclusion:
+        raise unsupported("an exclusion constraint over a column with a nondeterministic collation")
+    if index.deferrable:
+        raise unsupported("a deferrable key over a column with a nondeterministic collation")
+    if index.is_primary_key:
+        ddl.require(ClusterVersion.V0_5, "PRIMARY KEY over a column with a nondeterministic collation")
+    if index.unique and any(part.expression is not None for part in loose):
+        raise unsupported("a unique index over an expression with a nondeterministic collation")
+
+
 def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
     """The recorded orders of ICU that the expressions and the predicate of an index use at this node."""
     found: set[str] = set()
@@ -51,9 +69,19 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     if not index.name:
         return index
     columns = tuple(with_order(ddl, table, part, index.method) for part in index.columns)
-    made = replace(index, columns=columns, computed_by=None)
+    made = with_placement(ddl, table, replace(index, columns=columns, computed_by=None))
     orders = computing_orders(ddl, table, made)
     return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
+
+
+def with_placement(ddl: Ddl, table: Table, index: Index) -> Index:
+    """An index whose new entries are `scattered` if texts that it takes for equal may be different shard keys."""
+    index = replace(index, scattered=False)
+    if not is_misplaced(table, index):
+        return index
+    if index.unique:
+        ddl.require(ClusterVersion.V0_5, "a unique index over a shard_key by a nondeterministic collation")
+    return replace(index, scattered=ddl.allows(ClusterVersion.V0_5))
 
 
 def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:

@@ -22,7 +22,7 @@ from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.typenames import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import Evaluate
+from shardforge.sql.ddl.backfill.by_rows import Evaluate, Row, evaluator
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.reverse_index import Mentions
@@ -127,7 +127,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     yield
     with ddl.permitted():  # the tables may be others'
         for old, new in zip(tables, changed, strict=True):
-            values = {column.id: _value(old, column, attributes) for column in _columns(old, using)}
+            values = {column.id: _value(ddl, old, column, attributes) for column in _columns(old, using)}
             if values:
                 require_storable(ddl, found.type_oid)
             if (values or any(_has_key_of(index, using) for index in old.indexes)) and old.partitioning is None:
@@ -136,9 +136,23 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
                 await ddl.put(replace(new, version=old.version + 1))
 
 
-def _value(table: Table, column: Column, attributes: _Attributes) -> Evaluate:
+def _value(ddl: Ddl, table: Table, column: Column, attributes: _Attributes) -> Evaluate:
+    """A column's value with the new attributes. Its domain is tested again."""
     place = stored_positions(table)[column.id]
-    return lambda row: changed_records(row[place], column.type_oid, attributes.record)
+
+    def changed(row: Row) -> Any:
+        return changed_records(row[place], column.type_oid, attributes.record)
+
+    if not column.domain:
+        return changed
+    own = tree.ColumnRef(tree.ColumnId(column.id), column.type_oid)
+    checked = evaluator(ddl, table, expressions.of_domain(ddl, own, column.domain))
+
+    def in_domain(row: Row) -> Any:
+        with ddl.ctx.as_owner(table):
+            return checked((*row[:place], changed(row), *row[place + 1 :]))
+
+    return in_domain
 
 
 def _with_expressions(ddl: Ddl, table: Table, attributes: _Attributes) -> Table:

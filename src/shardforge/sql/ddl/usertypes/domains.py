@@ -2,7 +2,7 @@
 
 A column's descriptor has the type below its domain, so rows, keys and plans know nothing of domains; only what is
 stored, or cast, is checked against the rules. A change that adds a rule therefore also changes the tables with such
-columns, and waits for their writers as ALTER TABLE does.
+columns, and waits for their writers. Readers go on.
 Source: PostgreSQL 15, src/backend/commands/typecmds.c.
 """
 
@@ -19,6 +19,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.domains import VALUE, over_value, value_table
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import chain_of
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import evaluator, scan_rows
@@ -214,7 +215,7 @@ async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
         if inside and (check is None or check.validated):
             text = f'cannot alter type "{domain.name}" because column "{found.name}.{column.name}" uses it'
             raise QueryError(text, "0A000")
-        table = await ddl.lock_exclusively(found)
+        table = await ddl.lock(found, TableLockMode.SHARE)
         if check is None:
             await _verify_rows(ddl, table, column, tree.NullTest(_value(column), negated=True), "null values", "23502")
         elif check.validated:

@@ -40,12 +40,6 @@ def check_comparable(source: Table, key: ForeignKey, target: Table) -> None:
 
 
 def _check_pair(name: str, column: Column, target: Column) -> None:
-    if column.collation != target.collation and (
-        is_nondeterministic(column.collation) or is_nondeterministic(target.collation)
-    ):
-        raise unsupported(
-            f'foreign key constraint "{name}" between columns of different collations, one of them nondeterministic'
-        )
     own, theirs = column.type_oid, target.type_oid
     pair = {own, theirs}
     if len(pair) == 1 or pair <= _INTEGERS or pair <= _STRINGS or (own in _INTEGERS and theirs == oids.NUMERIC):

@@ -19,7 +19,7 @@ from shardforge.sql.plan.comparisons import without_key
 from shardforge.sql.plan.logical import Relation, substitute
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.exclusion import ranges_of
-from shardforge.sql.plan.paths.terms import column_terms
+from shardforge.sql.plan.paths.terms import Term, column_terms, sort_key_terms
 from shardforge.sql.plan.rules.early_limits import rows_needed
 from shardforge.sql.types.values import Array
 
@@ -48,9 +48,14 @@ def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnap
         return conditions
     known = column_terms(scan, conditions)
     added: list[Any] = []
-    for level in (scan.within or ranges_of(catalog, scan.table)) if known else ():
+    for level in scan.within or (ranges_of(catalog, scan.table) if known else ()):
         places = {attnum: place for place, attnum in enumerate(level.attnums) if attnum}
-        about = [item for item in known if item.place in places and item.fits(level.map.orders[places[item.place]])]
+        about: list[Term] = []
+        for attnum, place in places.items():
+            if order := level.map.sort_keys[place]:
+                about += sort_key_terms(scan, conditions, attnum, order)
+            else:
+                about += [item for item in known if item.place == attnum and item.fits(level.map.orders[place])]
         if not about:
             continue
         tests = tuple(Test(places[item.place], item.strategy, item.many) for item in about)

@@ -47,7 +47,7 @@ from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
 from shardforge.sql.plan.paths.shapes import Edge, edge_limits
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
-from shardforge.sql.types.collation.orders import is_available, is_current, recorded, unrecorded
+from shardforge.sql.types.collation.orders import is_available, is_current, recorded, unrecorded, without_digest
 from shardforge.sql.types.collation.weights import WEIGHTS
 from shardforge.sql.types.registry import is_array, type_by_oid
 
@@ -112,9 +112,10 @@ class Places:
         for index in scan.table.indexes:
             for part in () if index.inverted else index.columns:
                 if part.expression is not None or part.sort_keys:
-                    self._add(part)
+                    self.add(part)
 
-    def _add(self, part: IndexColumn) -> None:
+    def add(self, part: IndexColumn) -> Place:
+        """Give a place to what a column of an index computes."""
         expression = None if part.expression is None else over_scan(self.scan, part.expression)
         if part.sort_keys:
             column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
@@ -125,6 +126,7 @@ class Places:
         place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))
         if expression is not None:
             self._expressions.append((expression, place))
+        return place
 
     def of_index(self, index: Index) -> list[int]:
         """The place of each column of an index."""
@@ -184,6 +186,15 @@ def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term
     """The terms that compare a column with a value in every execution."""
     terms = terms_of(Places(scan), conditions)
     return [term for term in terms if term.place > 0 and not term.null and term.guard is None and _has_value(term)]
+
+
+def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: int, order: str) -> list[Term]:
+    """The same for the keys of one column in a recorded nondeterministic order. Their values are such keys."""
+    sort_keys, digest = without_digest(order)
+    places = Places(scan)
+    place = places.add(IndexColumn(attnum, sort_keys=sort_keys, digest=digest))
+    terms = [term for term in terms_of(places, conditions) if term.place == place.number]
+    return [replace(term, place=attnum) for term in terms if not term.null and term.guard is None and _has_value(term)]
 
 
 def _has_value(term: Term) -> bool:

@@ -19,6 +19,7 @@ from shardforge.ids import META_SHARD, TableId
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.sql.catalog.descriptors import SUPERUSER, Table
+from shardforge.sql.catalog.keyspace import is_misplaced
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked, stored_indexes
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -50,6 +51,8 @@ class LibraryChecks:
         self._unfit: dict[TableId, tuple[object, ...]] = {}
         """The tables that no library of this process fits, with their `_keys_of`. Another check would find the same."""
         self._reported: dict[TableId, list[str]] = {}
+        self._misplaced: set[int] = set()
+        """The tables whose misplaced indexes have been reported."""
 
     async def begin(self) -> None:
         """Start to check the existing tables, and each table that changes later. Call this before serving clients."""
@@ -84,6 +87,7 @@ class LibraryChecks:
         if table is None:
             self._unfit.pop(oid, None)
             self._reported.pop(oid, None)
+            self._misplaced.discard(oid)
         elif self._is_due(table):
             self._running.add(oid)
             _ = self._catalog.peers.tasks.spawn(preemptible(self._check(database, oid, self._block_statements(oid))))
@@ -143,7 +147,10 @@ class LibraryChecks:
             log.warning('table "%s" depends on a library ICU of the system until REINDEX', checked.name)
 
     def _report(self, table: Table) -> None:
-        """Warn the operator if this node cannot write the table, before a client finds that out."""
+        """Warn the operator of a table that this node cannot write rightly, before a client finds that out."""
+        if table.id not in self._misplaced and any(is_misplaced(table, index) for index in stored_indexes(table)):
+            self._misplaced.add(table.id)
+            log.warning('indexes of table "%s" tell the spellings of its shard key apart until REINDEX', table.name)
         lacking = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
         if table.partitioning and not all(is_available(part.recorded_order) for part in table.partitioning.columns):
             lacking.append("the bounds of its partitions")

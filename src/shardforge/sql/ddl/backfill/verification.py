@@ -1,0 +1,65 @@
+"""Testing the constraints over columns whose values a statement has changed.
+
+A rewrite tests what one row decides while it copies that row (`conversion`): NOT NULL, CHECK and unique keys. It notes
+the changed columns in `Ddl.changed_columns`. The constraints that compare rows are tested here, when the statement has
+done all its work: only then do all partitions and both ends of a foreign key have their new values.
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTables).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.backfill.by_rows import columns_of_index, keep_referenced, verify_distinct, verify_foreign_key
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.indexes.exclusions import verify_exclusion
+
+
+async def verify_changed(ddl: Ddl) -> None:
+    """Test the deferrable keys, exclusions and foreign keys over the changed columns. Raises: 23505, 23P01, 23503."""
+    keys: dict[int, tuple[Table, ForeignKey]] = {}
+    for oid, names in ddl.changed_columns.items():
+        table = ddl.catalog.table_by_id(oid)
+        if table is None:  # a CASCADE has gone on to drop it
+            continue
+        await _verify_guarded(ddl, table, _attnums(table, names))
+        for whole in _with_those_above(ddl, table):
+            for source, key in foreign_keys_over(ddl, whole, _attnums(whole, names)):
+                if key.validated and source.partitioning is None:  # each partition has a key of its own
+                    keys[key.oid] = source, key
+    for known, key in keys.values():
+        source = await ddl.lock(known, TableLockMode.SHARE_ROW_EXCLUSIVE)
+        await keep_referenced(ddl, ddl.existing_table(key.target))  # a referenced table cannot be dropped alone
+        await verify_foreign_key(ddl, source, key, ddl.existing_table(key.target))
+
+
+def foreign_keys_over(ddl: Ddl, table: Table, attnums: set[int]) -> Iterator[tuple[Table, ForeignKey]]:
+    """The foreign keys from and to some columns of a table, each with the table that has it."""
+    others = [ddl.catalog.table_by_id(oid) for oid in table.referenced_by if oid != table.id]
+    for source in filter(None, (table, *others)):
+        for key in source.foreign_keys:
+            own = key.columns if source.id == table.id else ()
+            theirs = key.target_columns if key.target == table.id else ()
+            if not attnums.isdisjoint((*own, *theirs)):
+                yield source, key
+
+
+async def _verify_guarded(ddl: Ddl, table: Table, attnums: set[int]) -> None:
+    """Test the constraints whose indexes take conflicting entries."""
+    for index in table.indexes:
+        if index.guarded and not attnums.isdisjoint(columns_of_index(table, index)):
+            await (verify_exclusion if index.exclusion else verify_distinct)(ddl, table, index)
+
+
+def _attnums(table: Table, names: set[str]) -> set[int]:
+    return {column.id for column in table.columns if column.name in names and not column.dropped}
+
+
+def _with_those_above(ddl: Ddl, table: Table) -> Iterator[Table]:
+    """A table and those that it is a partition of. A foreign key to one of these may refer to its rows."""
+    yield table
+    while table.bound is not None:
+        table = ddl.existing_table(table.bound.parent)
+        yield table

@@ -1,0 +1,38 @@
+"""The statements that name a tablespace. Everything is in the default one, so none of them moves anything.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepSetTableSpace, AlterTableMoveAll).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.sql.ddl.context import Ddl, Node
+
+DEFAULT_TABLESPACE: Final = "pg_default"
+_GLOBAL: Final = "pg_global"
+_TAGS: Final = {
+    "OBJECT_TABLE": "ALTER TABLE",
+    "OBJECT_INDEX": "ALTER INDEX",
+    "OBJECT_MATVIEW": "ALTER MATERIALIZED VIEW",
+}
+
+
+def check_tablespace(name: str) -> None:
+    """Raises: 42704 or 22023 unless a relation can be in that tablespace."""
+    if name == _GLOBAL:
+        raise QueryError("only shared relations can be placed in pg_global tablespace", "22023")
+    if name != DEFAULT_TABLESPACE:
+        raise QueryError(f'tablespace "{name}" does not exist', "42704")
+
+
+async def move_all(ddl: Ddl, node: Node) -> str:
+    """ALTER TABLE, INDEX or MATERIALIZED VIEW ALL IN TABLESPACE. Raises: 42704, 22023."""
+    for role in node.get("roles", []):
+        ddl.role(role["RoleSpec"])
+    for name in (node["orig_tablespacename"], node["new_tablespacename"]):
+        if name == _GLOBAL:
+            raise QueryError("cannot move relations in to or out of pg_global tablespace", "22023")
+        check_tablespace(name)
+    return _TAGS[node["objtype"]]

@@ -1,0 +1,56 @@
+"""CREATE INDEX holds SHARE, which two transactions may have. They take turns, so that neither loses its index."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.asynchronous import given_by
+from tests.inprocess import run, run_script, running_node, session_of
+from tests.locks import until_blocked
+from tests.three_nodes import Three, on_three
+
+INDEXES = "SELECT indexname::text FROM pg_indexes WHERE tablename = 't' ORDER BY 1"
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("CREATE INDEX one ON t (a)", "INSERT INTO t VALUES (1, 1)"),
+        ("INSERT INTO t VALUES (1, 1)", "CREATE INDEX one ON t (a)"),
+    ],
+)
+async def test_who_writes_and_builds_does_not_deadlock_with_another_builder(before: str, after: str) -> None:
+    async with running_node() as node:
+        one, other = session_of(node), session_of(node)
+        await run(one, "CREATE TABLE t (a int, b int)")
+        await run(one, "BEGIN")
+        await run(one, before)
+        building = asyncio.create_task(run(other, "CREATE INDEX other ON t (b)"))
+        await until_blocked(other, building)
+        await run(one, after)
+        await run(one, "COMMIT")
+        await building
+        assert await run(one, INDEXES) == [("one",), ("other",)]
+
+
+async def test_an_index_is_built_beside_another_lock_in_share_mode() -> None:
+    async with running_node() as node:
+        one, other = session_of(node), session_of(node)
+        await run(one, "CREATE TABLE t (a int, b int)")
+        await run_script(one, "BEGIN; LOCK t IN SHARE MODE")
+        await run_script(other, "SET lock_timeout = '5s'; CREATE INDEX other ON t (b)")
+        await run_script(one, "CREATE INDEX one ON t (a); COMMIT")
+        assert await run(one, INDEXES) == [("one",), ("other",)]
+
+
+@pytest.mark.slow
+@given_by(on_three)
+async def test_builders_at_different_nodes_keep_each_others_indexes(three: Three) -> None:
+    sessions = [session_of(node) for node in three.nodes.values()]
+    await run_script(sessions[0], "CREATE TABLE t (a int); INSERT INTO t VALUES (1)")
+    for _ in range(3):
+        await asyncio.gather(*(run(session, "CREATE INDEX ON t (a)") for session in sessions))
+    for session in sessions:
+        assert len(await run(session, INDEXES)) == 9
