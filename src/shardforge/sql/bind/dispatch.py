@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.scope import FIRST_ROW_TYPE, Node, Scope
 from shardforge.sql.bind.tree import Expression
 
 Handler: TypeAlias = Callable[[Scope, Node], Expression]
@@ -38,6 +38,8 @@ def bind(scope: Scope, node: Node) -> Expression:
         if handler is None:
             raise unsupported(f"{_SHOWN.get(name, name)}", position=scope.shared.position(inner.get("location")))
         bound = handler(scope, inner)
+        if bound.type >= FIRST_ROW_TYPE:
+            scope.shared.meet_type(bound.type)
         meanings = scope.shared.env.meanings
         if meanings is not None:
             # The uses of a column may share one expression, but each has its own conversion.

@@ -94,15 +94,19 @@ class Variables(Protocol):
 
     preferred: str
     """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
-    collation: str
-    """The collation of the text variables; "" for the default one."""
+    collation: str | None
+    """The collation of the routine's arguments: "" for the default one, and None if no argument is a text."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """The value that a dotted name means."""
         ...
 
-    def relation(self, name: str, catalog: CatalogSnapshot) -> tuple[int, tuple[tuple[str, int, int], ...]] | None:
-        """(index of the parameter that holds the rows, their fields) of a transition table."""
+    def relation(self, name: str) -> tuple[int, int] | None:
+        """(index of the parameter that holds the rows, their type) of a transition table."""
+        ...
+
+    def field_collations(self, index: int) -> tuple[str, ...]:
+        """The collation of each field of a parameter that is a record; none if all have that of their type."""
         ...
 
     def fields(self, index: int, catalog: CatalogSnapshot) -> tuple[tuple[str, int, int], ...] | None:

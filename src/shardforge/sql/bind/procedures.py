@@ -16,7 +16,7 @@ from shardforge.sql.bind.expressions.calls import (
     refuse_aggregate_clauses,
     signature,
 )
-from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.collation import derivation, ordered
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.typenames import strings
@@ -30,6 +30,8 @@ class ProcedureCall:
     arguments: tuple[Expression, ...]
     given: tuple[int, ...]
     """The offset of each parameter's argument; -1 where it takes its default."""
+    collation: str
+    """The collation of the texts in its body, as `Call.collation`."""
 
 
 def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:
@@ -48,4 +50,6 @@ def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:
         )
     refuse_aggregate_clauses(scope, node)
     args, _ = complete_arguments(scope, found, arguments, location)
-    return ProcedureCall(found.row.oid, ordered(args, scope.shared), found.order)
+    texts = derivation(args, scope.shared)
+    collation = "" if texts is None else texts.of_arguments(args)
+    return ProcedureCall(found.row.oid, ordered(args, scope.shared), found.order, collation)

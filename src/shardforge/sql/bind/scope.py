@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, too_deep
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.tree import (
@@ -22,14 +23,14 @@ from shardforge.sql.bind.tree import (
     Const,
     Cte,
     Expression,
-    FieldSelect,
     Param,
     WindowCall,
 )
 from shardforge.sql.catalog.collations import order_of
+from shardforge.sql.catalog.descriptors import Routine, fields_of
+from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.parse import char_position
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import is_row_type
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.query.from_items import RangeItem
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 Node = dict[str, Any]
 Fields = tuple[tuple[str, int, int], ...]
 """The shape of a row value: (name, type, typmod) of each field."""
+FIRST_ROW_TYPE: Final = RECORD_OIDS.start
+"""Built-in types lie below this oid, so one comparison tells that a value brings no fields with collations."""
 
 
 class Shared:
@@ -60,10 +63,14 @@ class Shared:
         """Fields of columns whose values are anonymous rows."""
         self.collations: dict[ColumnId, str] = {}
         """Collations of tables' columns that have been given one."""
-        self.input_collation = "" if env.variables is None else env.variables.collation
+        self.input_collation = "" if env.variables is None else env.variables.collation or ""
         """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
-        """Whether COLLATE is met, or a text that has the order of a language by a collation of its own."""
+        """Whether collations may matter: COLLATE is met, a value has the order of a language, or two may conflict."""
+        self._collation = ""
+        """The first collation that was met."""
+        self._row_types: frozenset[int] = frozenset()
+        """The row types whose fields were met."""
         self.silent = 0
         """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""
 
@@ -114,15 +121,46 @@ class Shared:
     def collate(self, column: ColumnId, collation: str) -> None:
         """Note the collation of a table's column."""
         self.collations[column] = collation
-        self.by_language = self.by_language or bool(order_of(collation))
+        self.meet_collation(collation)
 
-    def field_collation(self, field: FieldSelect) -> str:
-        """The collation of a field of a table's row, or of a composite value."""
-        row = (
-            self.catalog.row_type(field.arg.type) if is_row_type(field.arg.type) and self.catalog is not None else None
-        )
-        columns = () if row is None else [c for c in row.columns if not c.dropped and not c.hidden]
-        return columns[field.offset].collation if field.offset < len(columns) else ""
+    def meet_collation(self, collation: str) -> None:
+        """Note that some value of the statement has a collation."""
+        if collation and collation != self._collation:
+            self.by_language = self.by_language or bool(self._collation or order_of(collation))
+            self._collation = collation
+
+    def meet_type(self, type_oid: int) -> None:
+        """Note the collations of the fields of a row type, or of the array over one."""
+        if type_oid not in RECORD_OIDS or type_oid in self._row_types or self.catalog is None:
+            return
+        self._row_types |= {type_oid}
+        row = self.catalog.row_type(type_oid & ~1)
+        for column in () if row is None else fields_of(row):
+            self.meet_collation(column.collation)
+            self.meet_type(column.type_oid)
+
+    def meet_routine(self, oid: int) -> None:
+        """Note the collations that a user's function declares for its results."""
+        routine = self.routine(oid)
+        if routine is not None:
+            self.meet_collation(self.domain_collation(routine.result_domain))
+            for parameter in outputs(routine):
+                self.meet_collation(self.domain_collation(parameter.domain))
+                self.meet_type(parameter.type_oid)
+
+    def routine(self, oid: int) -> Routine | None:
+        """A function of the database's own."""
+        found = None if self.catalog is None else self.catalog.routines.get(oid)
+        return None if found is None else found.routine
+
+    def domain_collation(self, oid: int) -> str:
+        """The collation of a domain, or of the array over one; "" for the oid 0."""
+        domain = self.catalog.domain_by_id(oid) if oid and self.catalog is not None else None
+        return "" if domain is None else domain.collation
+
+    def record_collations(self, index: int) -> tuple[str, ...]:
+        """The collation of each field of a parameter that is a routine's record; none if all have their type's."""
+        return () if self.env.variables is None else self.env.variables.field_collations(index)
 
     def location_of(self, reference: ColumnRef) -> int | None:
         """The position of a reference in the text."""
@@ -309,6 +347,8 @@ class Scope:
                     self.shared.shapes[column.id] = shape
         if column.collation:
             self.shared.collate(column.id, column.collation)
+        elif column.type >= FIRST_ROW_TYPE:
+            self.shared.meet_type(column.type)
         if home is not self:
             self.leave(home, column.id)
         return self.shared.reference(column.id, column.type, column.typmod, location)

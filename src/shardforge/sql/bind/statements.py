@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from shardforge.errors import too_deep, unsupported
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.insert import bind_insert
@@ -9,12 +11,14 @@ from shardforge.sql.bind.dml.merge import bind_merge
 from shardforge.sql.bind.dml.update import bind_delete, bind_update
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
-from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.collation import derivation, ordered
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import BoundStatement, Change, Expression, Subquery
 from shardforge.sql.bind.walk import has
 from shardforge.sql.catalog.typenames import naming_types
+from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import key_type
 
 
 def bind_change(scope: Scope, kind: str, node: Node) -> Change:
@@ -79,7 +83,15 @@ def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int = 0) -> Ex
     return made
 
 
-def bind_value(node: Node, env: BindEnvironment) -> Expression | None:
+class BoundValue(NamedTuple):
+    """An expression that is evaluated by itself."""
+
+    expression: Expression
+    field_collations: tuple[str, ...]
+    """The collation of each field, if it is a row; none if all have that of their type."""
+
+
+def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
     """An expression over a routine's variables, or None when it takes a query: subqueries, aggregates, sets."""
     shared = Shared(env)
     scope = Scope(shared)
@@ -87,4 +99,6 @@ def bind_value(node: Node, env: BindEnvironment) -> Expression | None:
         bound = bind_in(scope, node, "select")
         if scope.aggregates or scope.windows or scope.has_srf or has(bound, Subquery):
             return None
-        return ordered(resolve_unknown(scope, bound, None), shared)
+        bound = resolve_unknown(scope, bound, None)
+        texts = derivation(bound, shared) if key_type(bound.type) == oids.RECORD else None
+        return BoundValue(ordered(bound, shared), () if texts is None else texts.of_fields(bound))

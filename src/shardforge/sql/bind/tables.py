@@ -32,6 +32,7 @@ from shardforge.sql.bind.tree import (
     Values,
 )
 from shardforge.sql.bind.walk import references
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import domain_default
@@ -161,7 +162,8 @@ def _generated(shared: Shared, table: Table, column: Column, ids: Mapping[int, C
     """The value of a generated column, over the other columns of its row."""
     assert column.generated is not None, "asked of generated columns"
     value = assign(Scope(shared), column, bind_stored(shared, column.generated, table, ids, "generated"), None)
-    if not (column.virtual and column.collation):
+    may_differ = column.collation or shared.by_language or shared.collations
+    if not (column.virtual and may_differ and collatable(column.type_oid)):
         return value
     shared.by_language = True
     return Collated(value, column.collation, value.type, value.typmod, explicit=False)

@@ -83,7 +83,9 @@ def branches(kind: Any) -> tuple[str, ...] | None:
     )
 
 
-_WITHOUT_NODES = re.compile(r"(?:\b(?:int|float|str|bool|None|ColumnId|Table|Index|tuple|frozenset|Mapping)\b|\W)+")
+_WITHOUT_NODES = re.compile(
+    r"(?:\b(?:int|float|str|bool|None|ColumnId|Order|Table|Index|tuple|frozenset|Mapping)\b|\W)+"
+)
 """Annotations, which are text."""
 _SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))

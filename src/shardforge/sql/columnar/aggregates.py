@@ -60,7 +60,7 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
         if call.distinct or window:
             raise UnfitError(f"aggregate {call.name} with an order")
         return _ordered(scalars, call, condition)
-    if call.direct_args:
+    if call.direct_args or call.orders:
         raise UnfitError(f"aggregate {call.name}")
     if call.star:
         return Value(f"count(*){which}")
@@ -78,7 +78,7 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
         if value.scale_sql:
             raise UnfitError("the least of numbers that differ in scale")
         if call.order:
-            key = scalars.compared(tree.CollationKey(call.args[0], call.order))
+            key = scalars.compared(tree.keyed(call.args[0], call.order))
             return Value(over(f"arg_{call.name}", f"{value.sql}, {key.sql}"))
         return Value(over(call.name), value.scale)
     if call.name in ("sum", "avg") and type_oid == oids.FLOAT8 and not distinct:

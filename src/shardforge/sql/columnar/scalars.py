@@ -118,7 +118,9 @@ class Scalars:
                 return self._cast(expression)
             case tree.CollationKey(arg=arg, order=order) if arg.type in (*TEXTS, oids.BPCHAR):
                 return Value(f"sort_key({self.compared(arg).sql}, {quoted(order)})")
-            case tree.CollatedCall(name="lower" | "upper" as name, args=(arg,)) if not has_dotless_i(expression.order):
+            case tree.CollatedCall(name="lower" | "upper" as name, args=(arg,), order=str(order)) if not has_dotless_i(
+                order
+            ):
                 self.computes = True
                 return Value(f"{name}(plain({self.compared(arg).sql}))")
             case tree.Subquery():

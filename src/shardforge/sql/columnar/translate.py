@@ -242,6 +242,8 @@ class _Translator:
         return f"SELECT * FROM ({left}) {join.kind.upper()} JOIN ({right}) ON {condition}"
 
     def _set_operation(self, operation: tree.SetOperation) -> str:
+        if operation.orders:
+            raise UnfitError("a set operation under a nondeterministic collation")
         left, right, columns = self.relation(operation.left), self.relation(operation.right), self.scalars.columns
         sides = [columns[c] for c in operation.left_columns], [columns[c] for c in operation.right_columns]
         for place, (one, other) in enumerate(zip(*sides, strict=True)):

@@ -16,6 +16,7 @@ from shardforge.sql.ddl import database_locales
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.database_copies import copy_database
 from shardforge.sql.ddl.names import checked_name, database_named
+from shardforge.sql.ddl.privileges.ownership import require_owner
 from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.session_defaults import settings_from
 from shardforge.sql.parse.options import options_by_name
@@ -127,6 +128,15 @@ async def alter_database(ddl: Ddl, node: Node) -> str:
         elif _text(arg).lower() not in _FIXED[option]:
             raise unsupported(f"{option} {_text(arg)} of a database")
     await ddl.put(database)
+    return "ALTER DATABASE"
+
+
+async def refresh_collation_version(ddl: Ddl, node: Node) -> str:
+    """ALTER DATABASE ... REFRESH COLLATION VERSION. A database records none, because each index records its own."""
+    database = database_named(ddl, node["dbname"])
+    if ddl.ctx.access is not None:
+        require_owner(ddl.ctx.access, database)
+    ddl.notice("version has not changed")
     return "ALTER DATABASE"
 
 

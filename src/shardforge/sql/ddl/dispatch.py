@@ -17,7 +17,7 @@ from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
 from shardforge.sql.ddl.backfill.verification import verify_changed
 from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.databases import alter_database, create_database, drop_database
+from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
 from shardforge.sql.ddl.drop.statements import drop
 from shardforge.sql.ddl.extensions import alter_extension, create_extension
 from shardforge.sql.ddl.host import DdlContext
@@ -109,6 +109,7 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "ReassignOwnedStmt": reassign_owned,
     "CreatedbStmt": create_database,
     "AlterDatabaseStmt": alter_database,
+    "AlterDatabaseRefreshCollStmt": refresh_collation_version,
     "AlterDatabaseSetStmt": alter_database_settings,
     "DropdbStmt": drop_database,
     "CreateExtensionStmt": create_extension,
@@ -123,7 +124,6 @@ _STATEMENTS: Final[dict[str, Run]] = {
 }
 
 _REFUSED: Final = {
-    "AlterDatabaseRefreshCollStmt": "ALTER DATABASE ... REFRESH COLLATION VERSION",
     "AlterEventTrigStmt": "ALTER EVENT TRIGGER",
     "AlterExtensionContentsStmt": "ALTER EXTENSION ... ADD or DROP",
     "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",

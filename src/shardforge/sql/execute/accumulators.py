@@ -23,6 +23,7 @@ from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.functions.aggregates.ordered_set import OrderedSet, hypothetical_set, ordered_set
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in
+from shardforge.sql.types.collation.values import Order
 from shardforge.sql.types.registry import format_type
 
 _KEY = itemgetter(0)
@@ -62,7 +63,7 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
         types = direct + tuple(_sorted_value(key).type for key in call.order_by)
     else:
         types = tuple(arg.type for arg in call.args)
-    of_sorted = ordered_set(call.name, types)
+    of_sorted = ordered_set(call.name, types, _order_of(call.order_by[0]) if call.order_by else "")
     if of_sorted is not None:
         return _OrderedSet(call, of_sorted, layout)
     found = aggregate(call.name, types, call.type)
@@ -83,6 +84,11 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
 
 def _sorted_value(key: tree.SortKey) -> tree.Expression:
     return key.expression.arg if isinstance(key.expression, tree.CollationKey) else key.expression
+
+
+def _order_of(key: tree.SortKey) -> Order:
+    value = key.expression
+    return value.fields or value.order if isinstance(value, tree.CollationKey) else ""
 
 
 class ByRow(ABC):
@@ -228,7 +234,8 @@ class _Collected:
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         order_by = call.order_by
         if call.distinct:  # equal rows stand together then
-            order_by += tuple(tree.SortKey(arg, descending=False, nulls_first=False) for arg in call.args)
+            compared = tuple(map(tree.keyed, call.args, call.orders)) or call.args
+            order_by += tuple(tree.SortKey(value, descending=False, nulls_first=False) for value in compared)
         self._order = [order_key(key, layout) for key in order_by]
         self._first_of_arguments = len(call.order_by)
         self._filter = compile_optional(call.filter, layout)

@@ -33,6 +33,7 @@ from shardforge.sql.execute.operators.index_join import IndexJoin
 from shardforge.sql.execute.operators.merge_append import MergeAppend
 from shardforge.sql.execute.operators.nearest import NearestRows
 from shardforge.sql.execute.operators.ties import ByTies, Stretch
+from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
 
@@ -124,9 +125,9 @@ class Compiler:
             case nodes.Distinct(input=inner, on=on, types=types):
                 return distinct.Distinct(self.compile(inner), on, types)
             case nodes.SetOperation():
-                return distinct.SetOperation(
-                    node.columns, node.op, node.all, self.compile(node.left), self.compile(node.right), node.types
-                )
+                left, right = self.compile(node.left), self.compile(node.right)
+                key = row_key_function(node.types, node.orders)
+                return distinct.SetOperation(node.columns, node.op, node.all, left, right, key)
             case nodes.Append(columns=columns, inputs=inputs, keys=keys) if keys:
                 return MergeAppend(columns, [self.compile(inner) for inner in inputs], keys)
             case nodes.Append(columns=columns, inputs=inputs):
@@ -228,6 +229,7 @@ class Compiler:
                         cte.union_all,
                         cte.types,
                         cte.modifies,
+                        cte.orders,
                     )
                     for cte in plans
                 ]

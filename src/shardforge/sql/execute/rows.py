@@ -17,6 +17,7 @@ from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import Order, comparable
 from shardforge.sql.types.registry import find_type, sort_key
 
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
@@ -196,9 +197,9 @@ def join_keys_function(keys: Sequence[Expression], layout: Layout) -> Callable[[
     ]
 
 
-def row_key_function(types: Sequence[int]) -> Callable[[Row], tuple[Any, ...]] | None:
-    """Row -> a hashable key of the whole row by its columns' types; None when the row itself is one."""
-    transforms = [sort_key(oid) if oid else None for oid in types]
+def row_key_function(types: Sequence[int], orders: Sequence[Order] = ()) -> Callable[[Row], tuple[Any, ...]] | None:
+    """Row -> a hashable key of the whole row by its columns' types and orders; None when the row itself is one."""
+    transforms = [comparable(orders[at] if orders else "", oid) if oid else None for at, oid in enumerate(types)]
     if not any(transforms):
         return None
     return lambda row: tuple(

@@ -191,6 +191,7 @@ _RELATIONS: Final = {
 
 _OTHER_OBJECTS: Final = {
     "AlterCollationStmt": "collname",
+    "AlterDatabaseRefreshCollStmt": "dbname",
     "AlterDatabaseSetStmt": "dbname setstmt:VariableSetStmt",
     "AlterDatabaseStmt": "dbname options",
     "AlterDomainStmt": "typeName name def missing_ok subtype=(T|N|O|C|X|V)",

@@ -279,6 +279,7 @@ class Builder:
             left=left,
             right=right,
             types=relation.types,
+            orders=relation.orders,
         )
 
     def _cte_scan(self, scan: tree.CteScan) -> Node:
@@ -310,7 +311,7 @@ class Builder:
             self._ctes[cte.name] = (cte.label, cte.columns, max(first.rows, 2.0))
             again = with_columns(self.build(step), cte.step_columns)
             self._ctes[cte.name] = (cte.label, cte.columns, first.rows + again.rows * _RECURSIONS)
-            return nodes.CtePlan(cte.name, cte.label, first, again, union_all, cte.types)
+            return nodes.CtePlan(cte.name, cte.label, first, again, union_all, cte.types, orders=cte.orders)
         if isinstance(cte.query, tree.Change):
             plan = self.change(cte.query)
             self._ctes[cte.name] = (cte.label, cte.columns or plan.columns, plan.rows)

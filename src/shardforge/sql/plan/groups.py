@@ -18,7 +18,6 @@ from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_r
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
-from shardforge.sql.types.collation.values import key_type
 
 
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
@@ -89,7 +88,7 @@ def _is_extreme(call: tree.AggregateCall) -> bool:
 
 def _first_row(context: PlanContext, relation: Relation, call: tree.AggregateCall) -> Node | None:
     value, last = call.args[0], call.name == "max"
-    key = tree.CollationKey(value, call.order, key_type(value.type)) if call.order else value
+    key = tree.keyed(value, call.order)
     present = push_down_conditions(with_conditions(relation, [tree.NullTest(value, negated=True)]))
     below = context.build(present, Want((tree.SortKey(key, descending=last, nulls_first=last),), 1.0))
     if not below.order:

@@ -225,7 +225,7 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
     match expression:
         case tree.ColumnRef(column=column):
             return column in columns
-        case tree.Call(strict=True, args=args, retset=False) | tree.CollatedCall(args=args):
+        case tree.Call(strict=True, args=args, retset=False) | tree.CollatedCall(strict=True, args=args):
             return any(is_null_with(arg, columns) for arg in args)
         case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.CollationKey(arg=arg):
             return is_null_with(arg, columns)

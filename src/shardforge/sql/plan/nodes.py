@@ -15,6 +15,7 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.table_changes import TableChange
+from shardforge.sql.types.collation.values import Order
 
 Top: TypeAlias = tuple[Expression | None, Expression | None]
 """The LIMIT and the OFFSET above a sort."""
@@ -398,6 +399,7 @@ class SetOperation(Node):
     left: Node
     right: Node
     types: tuple[int, ...]
+    orders: tuple[Order, ...] = ()
 
 
 class CtePlan(NamedTuple):
@@ -410,6 +412,7 @@ class CtePlan(NamedTuple):
     union_all: bool = False
     types: tuple[int, ...] = ()
     modifies: bool = False
+    orders: tuple[Order, ...] = ()
 
 
 @plan_node

@@ -6,17 +6,23 @@ Source: PostgreSQL 15, src/backend/executor/nodeAgg.c (advance_transition_functi
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.polymorphic import enforce
-from shardforge.sql.bind.tree import Call, Param
+from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.tree import Call, Collated, Param
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.routines import Use
 from shardforge.sql.routines.conversion import Given
 from shardforge.sql.types.registry import input_function
 
@@ -29,13 +35,25 @@ def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
     return found
 
 
-class _Step:
-    """One of the functions that an aggregate is made of, for arguments of these types."""
+def _call(row: pgdata.ProcRow, types: Sequence[int], result: int) -> Call:
+    args = tuple(Param(place, oid) for place, oid in enumerate(types))
+    return Call(row.oid, args, result, volatile=row.provolatile, strict=row.proisstrict, name=row.proname)
 
-    def __init__(self, row: pgdata.ProcRow, types: Sequence[int], result: int, evaluation: EvalContext) -> None:
-        args = tuple(Param(place, oid) for place, oid in enumerate(types))
-        call = Call(row.oid, args, result, volatile=row.provolatile, strict=row.proisstrict, name=row.proname)
-        self._function: Function = compile_expression(call, {})
+
+class _Step:
+    """One of the functions that an aggregate is made of, for arguments of these types and of one collation."""
+
+    def __init__(self, call: Call, collation: str, catalog: CatalogSnapshot, evaluation: EvalContext) -> None:
+        shared = Shared(BindEnvironment(catalog))
+        shared.by_language = bool(collation)
+        for arg in call.args:
+            shared.meet_type(arg.type)
+        if collation:
+            args = (
+                Collated(arg, collation, arg.type, explicit=False) if collatable(arg.type) else arg for arg in call.args
+            )
+            call = replace(call, args=tuple(args))
+        self._function: Function = compile_expression(ordered(call, shared), {})
         self._evaluation = evaluation
 
     def __call__(self, *values: Any) -> Any:
@@ -44,20 +62,15 @@ class _Step:
 
 
 def fold(
-    evaluation: EvalContext,
-    catalog: CatalogSnapshot,
-    routine: Routine,
-    types: Sequence[int],
-    rows: Sequence[Sequence[Any]],
-    result: int,
+    evaluation: EvalContext, catalog: CatalogSnapshot, routine: Routine, use: Use, rows: Sequence[Sequence[Any]]
 ) -> Any:
-    """The aggregate's value over some rows, whose arguments are of these types."""
-    aggregate = routine.aggregate
+    """The aggregate's value over some rows. Its functions compare texts by the collation of its arguments."""
+    aggregate, types = routine.aggregate, use.arg_types
     assert aggregate is not None, "asked of aggregates"
     declared = [parameter.type_oid for parameter in inputs(routine)]
     _, state_type = enforce(types, declared, aggregate.state_type)
     transition = row_of(catalog, aggregate.transition)
-    step = _Step(transition, (state_type, *types), state_type, evaluation)
+    step = _Step(_call(transition, (state_type, *types), state_type), use.collation, catalog, evaluation)
     state: Any = None
     if aggregate.initial is not None:
         state = input_function(state_type, evaluation.settings)(aggregate.initial)
@@ -73,5 +86,6 @@ def fold(
     if not aggregate.final:
         return state
     extra = types if aggregate.final_extra else ()
-    final = _Step(row_of(catalog, aggregate.final), (state_type, *extra), result, evaluation)
+    call = _call(row_of(catalog, aggregate.final), (state_type, *extra), use.result_type)
+    final = _Step(call, use.collation, catalog, evaluation)
     return final(state, *(None for _ in extra))

@@ -20,7 +20,7 @@ from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.routines.conversion import Given, as_row, converted
 from shardforge.sql.routines.extra_checks import extra_check, is_on
-from shardforge.sql.routines.fragments import Rows, value_of
+from shardforge.sql.routines.fragments import Rows, value_of, with_collations
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Fragment, Into, Target
 from shardforge.sql.routines.variables import Variable, not_assigned, row_fields
@@ -136,7 +136,7 @@ def _changed(
         known = row_fields(frame.host.catalog, row_type) if row_type != oids.RECORD else None
         typmod = -1 if known is None else known[place][2]
         made[place] = converted(value, type_oid, field_type, typmod, frame.context)
-    return Record(made, record.types, record.names)
+    return Record(made, record.types, record.names).collated(record.collations)
 
 
 def _field(frame: Frame, target: Target) -> tuple[Any, int]:
@@ -177,7 +177,12 @@ async def _assign_elements(frame: Frame, target: Target, fragment: Fragment) -> 
 
 def record_of(columns: Sequence[OutputColumn], row: Sequence[Any]) -> Record:
     """A result row as a record."""
-    return Record(row, tuple(column.type for column in columns), tuple(column.name for column in columns))
+    made = Record(row, tuple([column.type for column in columns]), tuple([column.name for column in columns]))
+    for column in columns:
+        if column.collation:
+            made.collations = tuple([one.collation or "" for one in columns])
+            break
+    return made
 
 
 def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequence[Any] | None) -> None:
@@ -189,7 +194,7 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
         if variable.type == oids.RECORD or fields is not None:
             whole = record_of(columns, [None] * len(columns) if row is None else row)
             if len(columns) == 1 and isinstance(whole[0], Record) and variable.type == columns[0].type:
-                whole = whole[0]
+                whole = with_collations(whole[0], columns[0].field_collations)
             elif fields is not None and row is not None and len(fields) != len(row):
                 _uneven(frame)
             store(frame, targets[0].slot, whole, oids.RECORD)

@@ -21,6 +21,7 @@ from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.procedures import ProcedureCall, bind_procedure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, RoutineIndex, outputs
@@ -204,7 +205,7 @@ class Routines:
         routine = self._routine(use.oid)
         if routine.aggregate is not None:
             rows, types = values
-            return fold(self._host.context().eval, self._host.catalog, routine, types, rows, use.result_type)
+            return fold(self._host.context().eval, self._host.catalog, routine, use._replace(arg_types=types), rows)
         if routine.result_type == oids.TRIGGER:
             raise QueryError("trigger functions can only be called as triggers", "0A000")
         view = BodyView(self._host.transaction(), stable=routine.volatility != "v")
@@ -356,7 +357,7 @@ class Routines:
             given = Given(context.eval, params)
             values.append(function((), given))
             types.append(argument.type)
-        body = self._body(routine, Use(routine.id, tuple(types), routine.result_type))
+        body = self._body(routine, Use(routine.id, tuple(types), routine.result_type, procedure.bound.collation))
         frame = Frame(body, self._host, context.eval, tuple(values))
         frame.atomic = atomic or bool(routine.settings) or routine.security_definer
         run = partial(self.run, frame)
@@ -413,7 +414,8 @@ class Routines:
 
 def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
     body = compiled(routine, use.arg_types, use.result_type, environment)
-    body.collation = use.collation
+    if any(map(collatable, use.arg_types)):
+        body.collation = use.collation
     if body.language == "sql":
         body.fields = use.columns or body.fields
         body.expression = as_expression(body, environment)

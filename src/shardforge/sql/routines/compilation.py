@@ -16,8 +16,8 @@ from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions import polymorphic
-from shardforge.sql.bind.typenames import WrittenType
-from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.collations import collatable
+from shardforge.sql.catalog.descriptors import Column, Routine, fields_of
 from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
@@ -29,7 +29,7 @@ from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.parser import PREFERRED, Parser
 from shardforge.sql.routines.program import Program
 from shardforge.sql.routines.python import PYTHON
-from shardforge.sql.routines.reader import TypeOf
+from shardforge.sql.routines.reader import Declared, TypeOf
 from shardforge.sql.routines.scanner import scan
 from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of
 from shardforge.sql.routines.syntax import Fragment
@@ -62,24 +62,24 @@ class Types:
         """The reference to a collation. Raises: 42704."""
         return collation_named(self._environment.catalog, name, self._environment.search_path)
 
-    def __call__(self, written: str, names: Names) -> WrittenType:
+    def __call__(self, written: str, names: Names) -> Declared:
         """The meaning of a type. Raises: 42704 and its kin."""
         tokens = scan(written)
         reference = len(tokens) > 3 and tokens[-3].is_sign("%") and tokens[-2].is_word("type", "rowtype")
         if not reference:
-            return resolve_type_name(parse_type_name(written), self._environment)
+            return Declared(*resolve_type_name(parse_type_name(written), self._environment))
         parts = [token.text for token in tokens[:-3] if token.is_name]
         if tokens[-2].is_word("rowtype"):
-            return WrittenType(self._relation(parts), -1)
+            return Declared(self._relation(parts), -1)
         found = names.find(parts)
         if found is not None:
             variable = self._variables[found[0]]
-            fields = row_fields(self._environment.catalog, variable.type) if found[1] else None
             if not found[1]:
-                return WrittenType(variable.type, variable.typmod, variable.domain)
-            for name, type_oid, typmod in fields or ():
-                if name == found[1][0]:
-                    return WrittenType(type_oid, typmod)
+                return Declared(variable.type, variable.typmod, variable.domain, variable.collation)
+            row = self._environment.catalog.row_type(variable.type)
+            for field in () if row is None else fields_of(row):
+                if field.name == found[1][0]:
+                    return _like(field)
         return self.column_type(parts)
 
     def _relation(self, parts: Sequence[str]) -> int:
@@ -93,15 +93,22 @@ class Types:
             raise QueryError(f'relation "{".".join(parts)}" does not exist', "42P01")
         return composite
 
-    def column_type(self, parts: Sequence[str]) -> WrittenType:
+    def column_type(self, parts: Sequence[str]) -> Declared:
         """The type of `table.column%TYPE`. Raises: 42703 and its kin."""
         if len(parts) < 2:
             raise QueryError(f'variable "{parts[0]}" does not exist', "42704")
         relation = self._environment.catalog.row_type(self._relation(parts[:-1]))
         for column in () if relation is None else relation.columns:
             if column.name == parts[-1] and not column.dropped and not column.hidden:
-                return WrittenType(column.type_oid, column.typmod, column.domain)
+                return _like(column)
         raise QueryError(f'column "{parts[-1]}" of relation "{parts[-2]}" does not exist', "42703")
+
+
+def _like(column: Column) -> Declared:
+    """The type of a column. A text keeps the column's collation, whichever the routine's arguments have."""
+    has_default = collatable(column.type_oid) and column.type_oid != oids.NAME
+    collation = column.collation or ("default" if has_default else "")
+    return Declared(column.type_oid, column.typmod, column.domain, collation)
 
 
 def _declare(parameters: Sequence[Parameter], types: Sequence[int], names: Names) -> tuple[list[Variable], list[int]]:

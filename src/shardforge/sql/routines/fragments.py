@@ -85,7 +85,7 @@ def _fits(shapes: dict[int, Shape], values: Sequence[Any]) -> bool:
     """Whether the records that were looked into still have the fields that they had."""
     for slot, shape in shapes.items():
         value = values[slot]
-        if value is None or (value.names, value.types) != shape:
+        if value is None or (value.names, value.types, value.collations) != shape:
             return False
     return True
 
@@ -93,7 +93,7 @@ def _fits(shapes: dict[int, Shape], values: Sequence[Any]) -> bool:
 def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
     """The names in force at a place of the body that runs."""
     body = frame.body
-    records = {slot: (v.names, v.types) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
+    records = {slot: (v.names, v.types, v.collations) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
     return Meaning(fragment.names, body.variables, records, preferred=body.preferred, collation=body.collation)
 
 
@@ -114,16 +114,28 @@ def _bind_value(
 ) -> Value | None:
     meaning = meaning_of(frame, fragment)
     environment.parameter_types, environment.variables = list(frame.types), meaning
-    bound = bind_value(node, environment)
-    if bound is None:
+    found = bind_value(node, environment)
+    if found is None:
         return None
+    bound = found.expression
     type_oid, typmod = target
     rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
     if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
         bound = cast(Scope(Shared(environment)), bound, type_oid, typmod)
     is_pure = dependence(bound) is not Dependence.ROW
     function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
+    if found.field_collations and type_oid in (0, oids.RECORD):
+        function = partial(_collated_row, function, found.field_collations)
     return Value(function, bound.type, meaning.shapes, environment.needs.listed(), None, is_pure)
+
+
+def _collated_row(function: Function, collations: tuple[str, ...], row: Any, context: Any) -> Any:
+    return with_collations(function(row, context), collations)
+
+
+def with_collations(value: Any, collations: tuple[str, ...]) -> Any:
+    """A value on its way into a variable. A row takes the collations of its fields along, as no type will tell them."""
+    return value.collated(collations) if collations and isinstance(value, Record) else value
 
 
 def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Query:
@@ -158,7 +170,8 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
         raise QueryError(f"query returned {len(found.columns)} columns", "42601")
     if len(found.rows) > 1:
         raise QueryError("query returned more than one row", "21000")
-    return found.rows[0][0] if found.rows else None, found.columns[0].type
+    column = found.columns[0]
+    return with_collations(found.rows[0][0], column.field_collations) if found.rows else None, column.type
 
 
 async def truth_of(frame: Frame, fragment: Fragment) -> bool:

@@ -52,8 +52,8 @@ class Compiled:
     """Whether it says WHERE CURRENT OF, so that its cursors have to know the keys of their rows."""
     preferred: str = ""
     """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
-    collation: str = ""
-    """The collation of the text variables; "" for the default one."""
+    collation: str | None = None
+    """The collation of its arguments: "" for the default one, and None if no argument is a text."""
     returns: list[Return] = field(default_factory=list)
     """Every RETURN of a body in PL/pgSQL."""
     shadowing: list[str] = field(default_factory=list)

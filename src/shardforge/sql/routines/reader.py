@@ -5,27 +5,36 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_gram.y (read_sql_construct, read_in
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.typenames import WrittenType
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.parse import parse
 from shardforge.sql.routines.conditions import checked_state, states_of
 from shardforge.sql.routines.scanner import Token, scan
 from shardforge.sql.routines.syntax import Dynamic, Fragment, Into, Target
 from shardforge.sql.routines.variables import CursorQuery, Names, Variable
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import is_row_type
+from shardforge.sql.types.registry import format_type, is_row_type
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
+
+class Declared(NamedTuple):
+    """The type of a variable. `collation` is as `Variable.collation`, and only `%TYPE` gives one."""
+
+    oid: int
+    typmod: int
+    domain: int = 0
+    collation: str = ""
 
 
 class TypeOf(Protocol):
     """The meanings of the names in a declaration."""
 
-    def __call__(self, written: str, names: Names) -> WrittenType:
+    def __call__(self, written: str, names: Names) -> Declared:
         """The meaning of a type, `%TYPE` and `%ROWTYPE` included."""
         ...
 
@@ -347,8 +356,11 @@ class Reader:
         written = self.text_since(start)
         if not written:
             raise QueryError("missing data type declaration", "42601")
-        type_oid, typmod, domain = self._type_of(written, self.names)
-        collation = self._type_of.collation(list(self.dotted_name())) if self.accept("collate") else ""
+        type_oid, typmod, domain, collation = self._type_of(written, self.names)
+        if self.accept("collate"):
+            if not collatable(type_oid):
+                raise QueryError(f"collations are not supported by type {format_type(type_oid)}", "42804")
+            collation = self._type_of.collation(list(self.dotted_name()))
         not_null = self.accept("not")
         if not_null:
             self.expect("null")
@@ -386,8 +398,9 @@ class Reader:
                 while depth or not self.token.is_sign(",", ")"):
                     depth += self.token.is_sign("(") - self.token.is_sign(")")
                     self.advance()
-                type_oid, typmod, _ = self._type_of(self.text_since(start), outer)
-                arguments.append((argument, self.declare(argument, type_oid, typmod)))
+                declared = self._type_of(self.text_since(start), outer)
+                arguments.append((argument, self.declare(argument, declared.oid, declared.typmod)))
+                self.variables[-1].collation = declared.collation
                 if self.accept_sign(")"):
                     break
                 self.expect_sign(",")

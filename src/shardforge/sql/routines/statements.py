@@ -16,6 +16,7 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
+from shardforge.sql.catalog.descriptors import RowType, fields_of
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.spilling.held_rows import batches_of, let_go
 from shardforge.sql.routines import cursors, syntax
@@ -264,9 +265,7 @@ async def _foreach(frame: Frame, statement: syntax.Foreach) -> Signal:
     if depth == 0:
         row = next(filter(lambda item: isinstance(item, Record), array.elements), None)
         if row is not None:
-            fields = enumerate(zip(row.names, row.types, strict=True))
-            columns = tuple(OutputColumn(ColumnId(place), name, type_oid) for place, (name, type_oid) in fields)
-            return await _each(frame, statement, columns, array.elements)
+            return await _each(frame, statement, _columns_of(row, frame.host.catalog.row_type(element)), array.elements)
         return await _each(frame, statement, _one_column(element), frozen(zip(array.elements)))
     inner = dims[len(dims) - depth :]
     size = 1
@@ -275,6 +274,13 @@ async def _foreach(frame: Frame, statement: syntax.Foreach) -> Signal:
     starts = each(range(0, len(array.elements), size))
     slices = frozen(map(partial(_slice, array, inner, size), starts))
     return await _each(frame, statement, _one_column(array_type), slices)
+
+
+def _columns_of(row: Record, row_type: RowType | None) -> list[OutputColumn]:
+    """The fields of a row as columns, with the collations that its type declares."""
+    declared = {} if row_type is None else {field.name: field.collation for field in fields_of(row_type)}
+    fields = enumerate(zip(row.names, row.types, strict=True))
+    return [OutputColumn(ColumnId(at), name, oid, collation=declared.get(name, "")) for at, (name, oid) in fields]
 
 
 def _slice(array: Array, dims: Sequence[int], size: int, start: int) -> tuple[Array]:

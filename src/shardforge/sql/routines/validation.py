@@ -157,9 +157,10 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
     _declare(body, body.statements[0], environment)
     try:
         checked(statement)
-        return bind_value(query["targetList"][0]["ResTarget"]["val"], environment)
+        found = bind_value(query["targetList"][0]["ResTarget"]["val"], environment)
     except QueryError:  # the call of the function tells what is wrong
         return None
+    return None if found is None else found.expression
 
 
 def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -> None:

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
 Fields: TypeAlias = tuple[tuple[str, int, int], ...]
-Shape: TypeAlias = tuple[tuple[str, ...], tuple[int, ...]]
-"""Names and types of the fields that a record has."""
+Shape: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
+"""Names, types and `Record.collations` of the fields that a record has."""
 
 
 @dataclass(slots=True, eq=False)
@@ -53,6 +53,7 @@ class Variable:
     default: Fragment | None = None
     cursor: CursorQuery | None = None
     collation: str = ""
+    """The collation that its declaration gives it; "" for that of the routine's arguments, or else of its domain."""
 
 
 @dataclass(slots=True, eq=False)
@@ -102,7 +103,7 @@ class Meaning:
         records: Mapping[int, Shape],
         *,
         preferred: str = "",
-        collation: str = "",
+        collation: str | None = None,
     ) -> None:
         self.preferred = preferred
         self.collation = collation
@@ -120,8 +121,8 @@ class Meaning:
         slot, rest = found
         variable = self._variables[slot]
         expression: Expression = Param(slot, variable.type, variable.typmod)
-        if variable.collation:
-            expression = Collated(expression, variable.collation, variable.type, variable.typmod, explicit=False)
+        if collation := self._own_collation(variable, catalog):
+            expression = Collated(expression, collation, variable.type, variable.typmod, explicit=False)
         fields = self.fields(slot, catalog) if rest else None
         for name in rest:
             if fields is None:
@@ -134,10 +135,16 @@ class Meaning:
             fields = row_fields(catalog, type_oid)
         return expression
 
-    def relation(self, name: str, catalog: CatalogSnapshot) -> tuple[int, Fields] | None:
-        """The slot that holds the rows of a transition table, and the fields of those rows."""
-        found = self._names.all_relations().get(name)
-        return None if found is None else (found[0], row_fields(catalog, found[1]) or ())
+    def _own_collation(self, variable: Variable, catalog: CatalogSnapshot) -> str:
+        """The collation of a variable, unless it is that of the routine's arguments."""
+        if variable.collation:
+            return "" if variable.collation == (self.collation or "default") else variable.collation
+        domain = catalog.domain_by_id(variable.domain) if variable.domain and self.collation is None else None
+        return "" if domain is None else domain.collation
+
+    def relation(self, name: str) -> tuple[int, int] | None:
+        """The slot that holds the rows of a transition table, and the type of those rows."""
+        return self._names.all_relations().get(name)
 
     def fields(self, index: int, catalog: CatalogSnapshot) -> Fields | None:
         """The fields of the variable in a slot: those of its row type, or those that a record has now."""
@@ -148,7 +155,15 @@ class Meaning:
         if shape is None:
             raise not_assigned(variable.name)
         self.shapes[index] = shape
-        return tuple((name, type_oid, -1) for name, type_oid in zip(*shape, strict=True))
+        return tuple((name, type_oid, -1) for name, type_oid in zip(*shape[:2], strict=True))
+
+    def field_collations(self, index: int) -> tuple[str, ...]:
+        """The collations of the fields that a record has now; none if all have that of their type."""
+        shape = self._records.get(index)
+        if shape is None or not shape[2]:
+            return ()
+        self.shapes[index] = shape
+        return shape[2]
 
 
 def not_assigned(name: str) -> QueryError:

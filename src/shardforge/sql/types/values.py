@@ -57,6 +57,8 @@ class Record(tuple[Any, ...]):
 
     types: tuple[int, ...]
     names: tuple[str, ...]
+    collations: tuple[str, ...] = ()
+    """The collation of each field, for a `record` variable that holds the row; none if all have their type's."""
 
     def __new__(cls, values: Iterable[Any], types: tuple[int, ...], names: tuple[str, ...] = ()) -> Record:
         """A row of `values`; fields without names are called f1, f2, ..."""
@@ -64,6 +66,14 @@ class Record(tuple[Any, ...]):
         self.types = types
         self.names = names or tuple(f"f{n}" for n in range(1, len(types) + 1))
         return self
+
+    def collated(self, collations: tuple[str, ...]) -> Record:
+        """The same row with these collations."""
+        if collations == self.collations:
+            return self
+        made = Record(self, self.types, self.names)
+        made.collations = collations
+        return made
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Record, (tuple(self), self.types, self.names)

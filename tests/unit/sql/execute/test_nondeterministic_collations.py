@@ -36,6 +36,8 @@ async def test_equal_texts_are_found_by_the_index(node: Node, session: Session) 
 @pytest.mark.parametrize(
     "sql",
     [
+        "create table a (e t unique)",
+        "create table a (e t[] primary key)",
         "create table a (e text collate ci unique deferrable)",
         "create table a (e text collate ci, exclude using btree (e with =))",
         "create unique index on t (lower(email))",

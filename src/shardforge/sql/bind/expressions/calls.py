@@ -195,7 +195,7 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     for offset, (own, type_oid, typmod) in enumerate(fields_of(scope.shared, row) or ()):
         if own == name[0]:
             function = resolve(scope, name, arguments.types, (), expand=True)
-            return field_of(row, offset, type_oid, typmod) if _gives_way(function) else None
+            return field_of(scope.shared, row, offset, type_oid, typmod) if _gives_way(function) else None
     return None
 
 
@@ -269,6 +269,8 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
         require_implementation(scope.shared, row, location)
     if row.oid == COLLATION_FOR:
         scope.shared.by_language = True  # so that it is looked for
+    elif row.oid >= FIRST_USER_OID:
+        scope.shared.meet_routine(row.oid)
     args, result = complete_arguments(scope, found, arguments, location)
     if row.proname == "array_sort" and is_newer(row.oid):
         require_order(scope, element_of(result), location, comparison=True)

@@ -25,6 +25,7 @@ from shardforge.sql.bind.tree import (
     ArrayCast,
     Call,
     Case,
+    ColumnRef,
     Const,
     Expression,
     FieldSelect,
@@ -36,6 +37,7 @@ from shardforge.sql.bind.tree import (
     Relabel,
     RowExpr,
 )
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types import oids
@@ -257,7 +259,7 @@ def _as_ancestor_row(shared: Shared, row: Expression, target: int) -> Expression
     assert own is not None, "a table's row type"
     assert wanted is not None, "a table's row type"
     places = {column.name: place for place, column in enumerate(fields_of(own))}
-    args = tuple(field_of(row, places[c.name], c.type_oid, c.typmod) for c in fields_of(wanted))
+    args = tuple(field_of(shared, row, places[c.name], c.type_oid, c.typmod) for c in fields_of(wanted))
     made = RowExpr(args, tuple(column.name for column in fields_of(wanted)), target)
     return made if isinstance(row, RowExpr) else Case(((NullTest(row, negated=True), made),), None, target)
 
@@ -509,8 +511,14 @@ def resolve_unknown(scope: Scope, expression: Expression, location: int | None) 
     return coerce_type(scope, expression, oids.TEXT, -1, IMPLICIT, location)
 
 
-def field_of(expression: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
-    """A field of a row value; of a row constructor, simply its part."""
+def field_of(shared: Shared, expression: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
+    """A field of a row value; of a row constructor, simply its part, unless the row's type gives another collation."""
     if isinstance(expression, RowExpr):
-        return expression.args[offset]
+        part = expression.args[offset]
+        row = shared.catalog.row_type(expression.type) if collatable(type_oid) and shared.catalog is not None else None
+        declared = "" if row is None else fields_of(row)[offset].collation
+        if isinstance(part, ColumnRef) and shared.collations.get(part.column) == declared:
+            return part
+        if row is None or not (declared or shared.by_language):
+            return part
     return FieldSelect(expression, offset, type_oid, typmod)

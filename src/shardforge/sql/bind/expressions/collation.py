@@ -6,29 +6,27 @@ Binding takes all text for ordered by its bytes. Where the database or a text of
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from functools import cache
 from operator import is_not
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeVar
 
-from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.derivation import Derivation
-from shardforge.sql.bind.expressions.nondeterministic import Change, change_of
+from shardforge.sql.bind.expressions.nondeterministic import Change, change_of, source_of
 from shardforge.sql.bind.scope import Shared
-from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree import Expression, keyed
 from shardforge.sql.bind.walk import ENDS, branches, nodes
 from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.icu import has_dotless_i
 from shardforge.sql.types.collation.orders import case_locale
-from shardforge.sql.types.collation.values import key_type
+from shardforge.sql.types.collation.values import Order
 
 T = TypeVar("T")
-Keying: TypeAlias = Callable[[Expression], Expression]
 
 COLLATION_FOR: Final = 3162
 """pg_collation_for("any"), which is given the answer."""
@@ -46,6 +44,7 @@ _EXTREMES: Final = frozenset(
     f"{kind}_{end}" for kind in ("text", "bpchar", "citext", "array", "record") for end in ("larger", "smaller")
 )
 _CASES: Final = ("lower", "upper", "initcap", "casefold")
+_ILIKE: Final = {"texticlike": "textlike", "texticnlike": "textnlike"}
 _BYTEA_EQUAL: Final = 1948
 _DECIDING: Final = frozenset(
     (tree.Call, tree.SortKey, tree.RowCompare, tree.ScalarArrayOp, tree.MinMax, tree.AggregateCall)
@@ -60,15 +59,32 @@ def ordered(bound: T, shared: Shared, table: Table | None = None) -> T:
 
     Raises: 42P21, 42P22, 0A000.
     """
-    default = _default_order(shared, table)
-    if not shared.by_language and not default:
+    texts = derivation(bound, shared, table)
+    if texts is None:
         return bound
-    texts = Derivation(nodes(bound), shared, default)
     made: Any = _Ordering(texts, shared).apply(bound)
     if type(made) is tree.Query:
-        found = ((column, texts.of_output(column)) for column in made.outputs)
-        made = replace(made, outputs=tuple(one if name == "" else replace(one, collation=name) for one, name in found))
+        made = replace(made, outputs=_described(made.outputs, texts))
+    elif isinstance(made, tree.Change) and made.returning:
+        made = replace(made, returning=_described(made.returning, texts))
     return made  # type: ignore[no-any-return]  # a tree of the same kind
+
+
+def derivation(bound: object, shared: Shared, table: Table | None = None) -> Derivation | None:
+    """The collations in a bound tree; None if all its texts have the order of bytes."""
+    default = _default_order(shared, table)
+    if not shared.by_language and not default:
+        return None
+    return Derivation(nodes(bound), shared, default, stored=table is not None)
+
+
+def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple[tree.OutputColumn, ...]:
+    """The columns of a result with their collations."""
+    found = ((one, texts.of_output(one), texts.of_fields(tree.ColumnRef(one.column, one.type))) for one in columns)
+    return tuple(
+        replace(one, collation=name, field_collations=fields) if name != "" or fields else one
+        for one, name, fields in found
+    )
 
 
 def _default_order(shared: Shared, table: Table | None) -> str | None:
@@ -111,7 +127,7 @@ class _Ordering:
         change = None
         if self._shared.by_language:
             self._texts.check_conflicts(node)
-            change = change_of(node, self._texts.nondeterministic, self._shared.new_column)
+            change = change_of(node, self._texts.equality, self._shared.new_column)
         if change is None and type(node) in _DECIDING:
             change = self._change(node)
         updates = {}
@@ -125,31 +141,26 @@ class _Ordering:
         return made if change is None else change(made)
 
     def _of_table(self, table: Table) -> _Ordering:
-        return _Ordering(Derivation((), self._shared, _default_order(self._shared, table)), self._shared)
-
-    def _keying(self, *values: Expression) -> Keying | None:
-        """What makes the keys of values that are compared with each other; None if they need none."""
-        fields: tuple[str, ...] = ()
-        if key_type(values[0].type) in (oids.RECORD, oids.RECORD_ARRAY):
-            fields = self._texts.field_orders(values)
-        order = next(filter(None, fields), "") if fields else self._texts.order(values)
-        return (lambda value: tree.CollationKey(value, order, key_type(value.type), fields=fields)) if order else None
+        return _Ordering(Derivation((), self._shared, _default_order(self._shared, table), stored=True), self._shared)
 
     def _change(self, node: Any) -> Change | None:
         """The rewrite of a node whose result depends on an order. It is given the node with its parts rewritten."""
+        order_for = self._texts.order
         match node:
             case tree.Call():
                 return self._call(node)
-            case tree.SortKey(expression=value) if key := self._keying(value):
-                return lambda made: replace(made, expression=key(made.expression))
+            case tree.SortKey(expression=value) if order := order_for((value,)):
+                return lambda made: replace(made, expression=keyed(made.expression, order))
             case tree.RowCompare(left=lefts, right=rights, procs=procs):
                 pairs = zip(lefts, rights, procs, strict=True)
-                keys = [self._keying(a, b) if _source(less) in _OF_KEYS else None for a, b, (less, _) in pairs]
-                return (lambda made: _rows_compared(made, keys)) if any(keys) else None
-            case tree.ScalarArrayOp(proc=proc, left=left, array=array) if _source(proc) in _OF_KEYS:
-                if both := self._keying(left, array):
-                    return lambda op: replace(op, proc=_of_keys(proc).oid, left=both(op.left), array=both(op.array))
-            case tree.MinMax(args=args) if order := self._picking(args):
+                orders = [order_for((a, b)) if source_of(less) in _OF_KEYS else "" for a, b, (less, _) in pairs]
+                return (lambda made: _rows_compared(made, orders)) if any(orders) else None
+            case tree.ScalarArrayOp(proc=proc, left=left, array=array) if source_of(proc) in _OF_KEYS:
+                if order := order_for((left, array)):
+                    return lambda op: replace(
+                        op, proc=_of_keys(proc).oid, left=keyed(op.left, order), array=keyed(op.array, order)
+                    )
+            case tree.MinMax(args=args) if order := order_for(args):
                 return lambda made: replace(made, order=order)
             case tree.AggregateCall():
                 return self._aggregate(node)
@@ -163,65 +174,55 @@ class _Ordering:
         if call.proc == COLLATION_FOR:
             answer = tree.Const(texts.name_of(args[0]), oids.TEXT)
             return lambda made: replace(made, args=(answer,))
-        source = _source(call.proc)
-        if source in _OF_KEYS and (key := self._keying(*args)):
+        source = source_of(call.proc)
+        if source in _OF_KEYS and (compared := texts.order(args)):
             row = _of_keys(call.proc)
-            return lambda made: replace(made, proc=row.oid, name=row.proname, args=tuple(map(key, made.args)))
-        order = ""
+            return lambda c: replace(c, proc=row.oid, name=row.proname, args=tuple(keyed(a, compared) for a in c.args))
+        # Rows and index entries rely on the meaning that ILIKE has always had in the definitions of tables.
+        if source in _ILIKE and not texts.stored and has_dotless_i(locale := self._case_locale(args)):
+            return lambda made: _in_lower_case(made, locale)
+        order: Order = ""
         if source in _EXTREMES or source.startswith("array_sort"):
-            order = self._picking(args)
-        elif source in _CASES and texts.default is not None:
-            order = case_locale(order_of(texts.of_arguments(args), texts.default))
+            order = texts.order(args)
+        elif source in _CASES:
+            order = self._case_locale(args)
         return (lambda made: tree.CollatedCall(made.name, made.args, order, made.type)) if order else None
 
-    def _picking(self, values: Sequence[Expression]) -> str:
-        """The one order by which some of the values are picked. Raises: 0A000."""
-        is_row = key_type(values[0].type) in (oids.RECORD, oids.RECORD_ARRAY)
-        orders = set(self._texts.field_orders(values)) if is_row else set()
-        if len(orders) > 1:
-            raise unsupported("picking among rows whose fields have different collations", hint="Use ORDER BY.")
-        return orders.pop() if orders else self._texts.order(values)
+    def _case_locale(self, args: Sequence[Expression]) -> str:
+        texts = self._texts
+        return "" if texts.default is None else case_locale(order_of(texts.of_arguments(args), texts.default))
 
     def _aggregate(self, call: tree.AggregateCall) -> Change | None:
         if call.name in ("min", "max") and call.proc < FIRST_USER_OID:
-            order = self._picking(call.args)
+            order = self._texts.order(call.args)
             return (lambda made: replace(made, order=order)) if order else None
-        if call.name == "mode" and self._texts.nondeterministic(call.args):
-            raise unsupported("mode of texts with a nondeterministic collation")
-        if call.direct_args and pgdata.aggregates()[call.proc].aggkind == "h":
-            keys = [self._keying(arg) for arg in call.args]
-            return lambda made: replace(made, direct_args=_keyed(made.direct_args, keys))
-        if call.distinct and call.name != "count" and any(keys := [self._keying(arg) for arg in call.args]):
-            return lambda made: _in_order(made, keys)
-        return None
-
-
-@cache
-def _source(proc: int) -> str:
-    row = pgdata.proc_by_oid(proc)
-    return "" if row is None else row.prosrc
+        is_hypothetical = bool(call.direct_args) and pgdata.aggregates()[call.proc].aggkind == "h"
+        if not is_hypothetical and not (call.distinct and call.name != "count"):
+            return None
+        orders = tuple(self._texts.order((arg,)) for arg in call.args)
+        if is_hypothetical:
+            return lambda made: replace(made, direct_args=tuple(map(keyed, made.direct_args, orders)))
+        return (lambda made: replace(made, orders=orders)) if any(orders) else None
 
 
 def _of_keys(proc: int) -> pgdata.ProcRow:
-    name = _OF_KEYS[_source(proc)]
+    name = _OF_KEYS[source_of(proc)]
     row = pgdata.procs_named(name)[0] if name else pgdata.proc_by_oid(proc)
     assert row is not None, "PostgreSQL has it"
     return row
 
 
-def _keyed(values: Sequence[Expression], keys: Sequence[Keying | None]) -> tuple[Expression, ...]:
-    return tuple(value if key is None else key(value) for value, key in zip(values, keys, strict=True))
+def _in_lower_case(call: tree.Call, locale: str) -> tree.Call:
+    """ILIKE as LIKE, for a language whose lower case is not the usual one."""
+    row = pgdata.procs_named(_ILIKE[source_of(call.proc)])[0]
+    args = tuple(tree.CollatedCall("lower", (arg,), locale, oids.TEXT) for arg in call.args)
+    return replace(call, proc=row.oid, name=row.proname, args=args)
 
 
-def _in_order(call: tree.AggregateCall, keys: Sequence[Keying | None]) -> tree.AggregateCall:
-    """An aggregate with DISTINCT takes its arguments in their order."""
-    more = (tree.SortKey(key, descending=False, nulls_first=False) for key in _keyed(call.args, keys))
-    return replace(call, order_by=(*call.order_by, *more))
-
-
-def _rows_compared(compared: tree.RowCompare, keys: Sequence[Keying | None]) -> tree.RowCompare:
+def _rows_compared(compared: tree.RowCompare, orders: Sequence[Order]) -> tree.RowCompare:
     procs = tuple(
-        (_of_keys(less).oid, _BYTEA_EQUAL) if key is not None and _OF_KEYS[_source(less)] else (less, equal)
-        for (less, equal), key in zip(compared.procs, keys, strict=True)
+        (_of_keys(less).oid, _BYTEA_EQUAL) if order and _OF_KEYS[source_of(less)] else (less, equal)
+        for (less, equal), order in zip(compared.procs, orders, strict=True)
     )
-    return replace(compared, left=_keyed(compared.left, keys), right=_keyed(compared.right, keys), procs=procs)
+    left, right = tuple(map(keyed, compared.left, orders)), tuple(map(keyed, compared.right, orders))
+    return replace(compared, left=left, right=right, procs=procs)

@@ -29,10 +29,10 @@ from shardforge.sql.bind.tree import (
     Expression,
     FieldSelect,
     NullTest,
+    Param,
     RowExpr,
     RowFact,
 )
-from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
@@ -138,11 +138,18 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
             location,
             detail="It could refer to either a PL/pgSQL variable or a table column.",
         )
-    if isinstance(variable, Collated) or (
-        isinstance(variable, FieldSelect) and order_of(scope.shared.field_collation(variable))
-    ):
+    if variable is None:
+        return column
+    whole = variable
+    while isinstance(whole, FieldSelect):
+        whole = whole.arg
+    if isinstance(whole, Param) and whole.type == oids.RECORD:
+        for collation in variables.field_collations(whole.index):
+            scope.shared.meet_collation(collation)
+    elif isinstance(whole, Collated):
         scope.shared.by_language = True
-    return column if variable is None else variable
+    scope.shared.meet_type(whole.type)
+    return variable
 
 
 _NO_COLUMNS = {
@@ -333,12 +340,12 @@ def select_field(scope: Scope, base: Expression, name: str, location: int | None
     stored = STORED_FIELD.fullmatch(name)
     catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
     if stored is not None and catalog is None:
-        return field_of(base, int(stored[2]), int(stored[3]), int(stored[4]))
+        return field_of(scope.shared, base, int(stored[2]), int(stored[3]), int(stored[4]))
     shape = fields_of(scope.shared, base)
     if shape is not None:
         for offset, (own, type_oid, typmod) in enumerate(shape):
             if own == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
-                return field_of(base, offset, type_oid, typmod)
+                return field_of(scope.shared, base, offset, type_oid, typmod)
         computed = None if base.type == oids.RECORD else call_on_row(scope, base, name, location)
         if computed is not None:
             return computed
@@ -435,7 +442,7 @@ def expand_row(scope: Scope, base: Expression, location: int | None) -> Iterator
             raise scope.shared.error("record type has not been registered", "42809", location)
         raise scope.shared.error(f"type {type_name(scope, base.type)} is not composite", "42809", location)
     for offset, (name, type_oid, typmod) in enumerate(shape):
-        yield name, field_of(base, offset, type_oid, typmod)
+        yield name, field_of(scope.shared, base, offset, type_oid, typmod)
 
 
 @binds("A_Indirection")

@@ -1,32 +1,39 @@
 """Which collation an expression has. It comes from columns and COLLATE, through expressions and subqueries. PURE.
 
+A row has no collation, but each of its fields has one. They travel with the row as a text's collation does.
 Source: PostgreSQL 15, src/backend/parser/parse_collate.c.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from enum import IntEnum
+from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
+from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import EXPRESSIONS, branches, references
-from shardforge.sql.catalog.collations import collatable, former_order_of, is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import fields_of
+from shardforge.sql.catalog.collations import collatable, former_order_of, order_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, fields_of
 from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.sharing.libraries import older_orders
 from shardforge.sql.types import oids
-from shardforge.sql.types.collation.orders import unrecorded
-from shardforge.sql.types.collation.values import innermost, key_type
-from shardforge.sql.types.registry import format_type, is_row_type
+from shardforge.sql.types.collation.orders import is_deterministic, unrecorded
+from shardforge.sql.types.collation.values import Order, innermost, key_type
+from shardforge.sql.types.registry import format_type
 
 _EXPRESSIONS: Final = frozenset(EXPRESSIONS)
 _MERGING: Final = (tree.Call, tree.AggregateCall, tree.ScalarArrayOp, tree.Case, tree.Coalesce, tree.ArrayExpr)
 """Expressions whose arguments must agree on one collation."""
+_ROWS: Final = (oids.RECORD, oids.RECORD_ARRAY)
 
 
 class _Strength(IntEnum):
@@ -39,31 +46,43 @@ class _Strength(IntEnum):
 
 
 class _Collation(NamedTuple):
-    """A text's collation. More than one name means a conflict."""
+    """The collation of a text, or of each field of a row. More than one name means a conflict."""
 
     strength: _Strength = _Strength.DEFAULT
-    names: frozenset[str] = frozenset()
+    names: tuple[str, ...] = ()
+    fields: tuple[_Collation, ...] = ()
+
+    def passed_on(self) -> _Collation:
+        """The collation that others see in a column or a field with this value. No clause counts there."""
+        if self.strength is not _Strength.CLAUSE:
+            return self
+        names = tuple(name for name in self.names if name != "default")
+        return _Collation(_Strength.COLUMN, names) if names else _DEFAULT
 
 
 _DEFAULT: Final = _Collation()
-_OF_CATALOG: Final = _Collation(_Strength.CATALOG, frozenset({"C"}))
+_OF_CATALOG: Final = _Collation(_Strength.CATALOG, ("C",))
 """The collation of the type `name`, and of the texts in catalog tables."""
 
 
 def _implicit(name: str) -> _Collation:
-    return _Collation(_Strength.COLUMN, frozenset({name})) if name else _DEFAULT
+    return _DEFAULT if name in ("", "default") else _Collation(_Strength.COLUMN, (name,))
 
 
 class Derivation:
     """The collations of the texts among the nodes of one tree."""
 
-    def __init__(self, nodes: Iterable[Any], shared: Shared, default: str | None) -> None:
-        """`default` is as `Table.text_order`."""
+    def __init__(self, nodes: Iterable[Any], shared: Shared, default: str | None, *, stored: bool = False) -> None:
+        """`default` is as `Table.text_order`. `stored`: the tree is a definition of a table, whose rows rely on it."""
         self.default = default
+        self.stored = stored
         self._shared = shared
         self._known = {column: _implicit(name) for column, name in shared.collations.items()}
         self._sources: dict[ColumnId, tuple[Expression | ColumnId, ...]] = {}
         """The sources of the values of each subquery column."""
+        self._inline: set[ColumnId] = set()
+        """The columns that stand for a part of an expression, such as an aggregate. A COLLATE in it counts outside."""
+        self._row_types: dict[int, _Collation] = {}
         self._older: dict[tuple[ColumnId, str], str] = {}
         """The recorded order for a column and a nondeterministic order, where its index has an older library."""
         merged: set[int] = set()
@@ -78,22 +97,53 @@ class Derivation:
             elif type(node) is tree.VirtualScan:
                 self._known.update((column, _OF_CATALOG) for column, _ in node.columns)
             elif type(node) not in _EXPRESSIONS:
-                for column, (first, *others) in _made(node):
-                    if getattr(first, "column", first) != column:  # else the relation only passes it on
-                        self._sources[column] = first, *others
+                self._note_columns(node)
 
-    def order(self, values: Iterable[Expression]) -> str:
+    def _note_columns(self, relation: Any) -> None:
+        for column, (first, *others) in _made(relation):
+            if getattr(first, "column", first) != column:  # else the relation only passes it on
+                self._sources[column] = first, *others
+                if isinstance(relation, tree.Aggregate | tree.Window):
+                    self._inline.add(column)
+
+    # ---- orders ----------------------------------------------------------------------------------
+
+    def order(self, values: Iterable[Expression]) -> Order:
         """The order in which values are compared; "" if their type's own will do. Raises: 42P21, 42P22."""
         texts = [value for value in values if key_type(value.type)]
-        return self._as_indexed(self._order(_merged(map(self._of, texts))), texts) if texts else ""
+        return self._order(_merged(map(self._of, texts)), texts) if texts else ""
 
-    def nondeterministic(self, values: Iterable[Expression]) -> str | None:
-        """Their order, if texts may be equal in it whose characters differ. Raises: 42P21, 42P22."""
-        texts = list(values)
-        found = _merged(map(self._of, texts))
-        return self._as_indexed(self._order(found), texts) if any(map(is_nondeterministic, found.names)) else None
+    def equality(self, values: Iterable[Expression]) -> Order:
+        """The order whose keys tell which values are equal; "" if their bytes do. Raises: 42P21, 42P22."""
+        texts = [value for value in values if key_type(value.type)]
+        return self._equality(_merged(map(self._of, texts)), texts)
 
-    def _as_indexed(self, order: str, texts: list[Expression]) -> str:
+    def _order(self, found: _Collation, texts: Sequence[Expression]) -> Order:
+        if found.fields:
+            return _of_fields(self._order(field, texts) for field in found.fields)
+        if self._is_in_doubt(found):
+            if found.strength is _Strength.CLAUSE:
+                raise self._mismatch(found)
+            raise QueryError(
+                "could not determine which collation to use for string comparison",
+                "42P22",
+                hint="Use the COLLATE clause to set the collation explicitly.",
+            )
+        return self._as_indexed(self._order_of(next(iter(found.names), "")), texts)
+
+    def _equality(self, found: _Collation, texts: Sequence[Expression]) -> Order:
+        if found.fields:
+            return _of_fields(self._equality(field, texts) for field in found.fields)
+        return "" if all(is_deterministic(order_of(name)) for name in found.names) else self._order(found, texts)
+
+    def _order_of(self, name: str) -> str:
+        return former_order_of(name) if self.default is None else order_of(name, self.default)
+
+    def _is_in_doubt(self, found: _Collation) -> bool:
+        """Whether collations conflict. Earlier releases stored definitions in which two have the order of bytes."""
+        return len(found.names) > 1 and (not self.stored or any(map(self._order_of, found.names)))
+
+    def _as_indexed(self, order: str, texts: Sequence[Expression]) -> str:
         """The order by the library of an older index, if the texts come from its column."""
         if not self._older:
             return order
@@ -109,15 +159,14 @@ class Derivation:
                     waiting += [source] if isinstance(source, int) else sorted(references(source))
         return order
 
-    def field_orders(self, rows: Iterable[Expression]) -> tuple[str, ...]:
-        """The order of each field of rows that are compared; none if their fields are not known."""
-        known = filter(None, map(self._fields, rows))
-        return tuple(self._order(_merged(field)) for field in zip(*known, strict=False))
+    # ---- names -----------------------------------------------------------------------------------
 
     def of_arguments(self, arguments: Iterable[Expression]) -> str:
-        """The collation that a function gets from its arguments; "" if it has the default order, or is in doubt."""
-        names = _merged(map(self._of, arguments)).names
-        others = [name for name in names if self._order_of(name) != self._order_of("")]
+        """The collation that a function gets from its arguments; "" if it is in doubt, or as good as the default."""
+        found = _merged(map(self._of, arguments))
+        if found.strength is _Strength.CLAUSE:
+            return next(iter(found.passed_on().names), "")
+        others = [name for name in found.names if self._order_of(name) != self._order_of("")]
         return others[0] if len(others) == 1 else ""
 
     def of_output(self, column: tree.OutputColumn) -> str | None:
@@ -127,95 +176,166 @@ class Derivation:
             return ""
         return next(iter(found.names), "") if len(found.names) < 2 else None
 
+    def of_fields(self, row: Expression) -> tuple[str, ...]:
+        """The collation of each field of a row; none if all have that of their type."""
+        fields = self._of(row).fields
+        names = tuple(one.names[0] if one.strength is _Strength.COLUMN and not one.names[1:] else "" for one in fields)
+        return names if any(names) else ()
+
     def name_of(self, text: Expression) -> str | None:
-        """A text's collation as SQL. Raises: 42804 where its type has none."""
+        """A text's collation as SQL; None if it has none. Raises: 42804 where its type has none."""
         if text.type == oids.UNKNOWN:
             return None
         if not collatable(text.type):
             raise QueryError(f"collations are not supported by type {format_type(text.type, None)}", "42804")
-        self.order((text,))
-        return quote_identifier(collation_label(self._shared.catalog, next(iter(self._of(text).names), "default")))
+        name, *others = self._of(text).names or ("default",)
+        return None if others else quote_identifier(self._label(name))
+
+    def _label(self, name: str) -> str:
+        return collation_label(self._shared.catalog, name)
+
+    # ---- conflicts -------------------------------------------------------------------------------
 
     def check_conflicts(self, node: Any) -> None:
-        """Raises: 42P21 where two COLLATE clauses meet, or a set operation compares texts of two collations."""
+        """Raises: 42P21 where two COLLATE clauses meet, or rows are sorted or united by texts of two collations."""
         if isinstance(node, _MERGING):
             found = _merged(self._of(argument) for argument in _arguments(node) if collatable(argument.type))
             if found.strength is _Strength.CLAUSE and len(found.names) > 1:
                 raise self._mismatch(found)
+        elif isinstance(node, tree.SortKey):
+            written = self._as_written(node.expression)
+            if not isinstance(written, tree.ColumnRef | int) and self._is_in_doubt(self._of(written)):
+                raise self._mismatch(self._of(written))
         elif isinstance(node, tree.SetOperation) and not (node.all and node.op == "union"):
-            for column, type_oid in zip(node.columns, node.types, strict=True):
-                found = self._of_column(column)
-                if collatable(type_oid) and len(found.names) > 1 and any(map(self._order_of, found.names)):
+            for column in node.columns:
+                if self._is_in_doubt(found := self._of_sources(column)):
                     raise self._mismatch(found)
+        elif isinstance(node, tree.Cte) and node.recursive is not None:
+            self._check_recursion(node)
+
+    def _check_recursion(self, cte: tree.Cte) -> None:
+        for number, (first, later) in enumerate(zip(cte.columns, cte.step_columns, strict=True), 1):
+            base, step = self._of_column(first), self._of(self._as_written(later))
+            if base.strength is _Strength.COLUMN and step.strength >= base.strength and step.names != base.names:
+                overall = next((name for name in step.names if name not in base.names), "default")
+                raise QueryError(
+                    f'recursive query "{cte.label}" column {number} has collation "{self._label(base.names[0])}"'
+                    f' in non-recursive term but collation "{self._label(overall)}" overall',
+                    "42P21",
+                    hint="Use the COLLATE clause to set the collation of the non-recursive term.",
+                )
 
     def _mismatch(self, found: _Collation) -> QueryError:
-        one, other = sorted(collation_label(self._shared.catalog, name) for name in found.names)[:2]
+        one, other = map(self._label, found.names[:2])
         kind = "explicit" if found.strength is _Strength.CLAUSE else "implicit"
         return QueryError(f'collation mismatch between {kind} collations "{one}" and "{other}"', "42P21")
 
-    def _order_of(self, name: str) -> str:
-        return former_order_of(name) if self.default is None else order_of(name, self.default)
+    # ---- derivation ------------------------------------------------------------------------------
 
-    def _order(self, found: _Collation) -> str:
-        orders = [self._order_of(name) for name in found.names or ("",)]
-        if len(orders) < 2 or not any(orders):
-            return orders[0]
-        if found.strength is _Strength.CLAUSE:
-            raise self._mismatch(found)
-        raise QueryError(
-            "could not determine which collation to use for string comparison",
-            "42P22",
-            hint="Use the COLLATE clause to set the collation explicitly.",
-        )
-
-    def _of(self, expression: Expression | ColumnId) -> _Collation:
-        if isinstance(expression, int):
-            return self._of_column(expression)
-        if not (collatable(expression.type) or key_type(expression.type) in (oids.RECORD, oids.RECORD_ARRAY)):
+    def _of(self, value: Expression | ColumnId) -> _Collation:
+        if isinstance(value, int):
+            return self._of_column(value)
+        if value.type in RECORD_OIDS:
+            return self._of_row_type(value.type & ~1)
+        if value.type == oids.INTERNAL:  # of any kind: what a user's aggregate has collected, or a function's field
+            return self._given(value)
+        if value.type in _ROWS:
+            return _Collation(fields=self._given(value).fields)
+        if not collatable(value.type):
             return _DEFAULT
-        found = self._given(expression)
-        return _OF_CATALOG if not found.names and innermost(expression.type) == oids.NAME else found
+        found = self._given(value)
+        if found.names:
+            return found._replace(fields=()) if found.fields else found
+        return _OF_CATALOG if innermost(value.type) == oids.NAME else _DEFAULT
 
     def _given(self, expression: Expression) -> _Collation:
-        shared = self._shared
         match expression:
             case tree.ColumnRef(column=column):
                 return self._of_column(column)
             case tree.Collated(collation=name, explicit=explicit):
-                return _Collation(_Strength.CLAUSE, frozenset({name})) if explicit else _implicit(name)
+                return _Collation(_Strength.CLAUSE, (name,)) if explicit else _implicit(name)
+            case tree.Param(index=index, type=oids.RECORD):
+                return _Collation(fields=tuple(map(_implicit, self._shared.record_collations(index))))
             case tree.Param(type=type_oid) if collatable(type_oid):
-                return _implicit(shared.input_collation)
-            case tree.DomainCast(collation=name) if name:
-                return _merged((_implicit(name), _explicit(self._of(expression.arg))))
-            case tree.FieldSelect(arg=row, offset=offset) if offset < len(fields := self._fields(row)):
-                return fields[offset]
+                return _implicit(self._shared.input_collation)
+            case tree.DomainCast(collation=name) | tree.ArrayCast(element=tree.DomainCast(collation=name)) if name:
+                return self._of(expression.arg) if _is_clause(expression.arg) else _implicit(name)
+            case tree.RowExpr(args=fields):
+                return _Collation(fields=tuple(self._of(field).passed_on() for field in fields))
+            case tree.FieldSelect(arg=row, offset=offset):
+                if isinstance(row, tree.Call) and row.proc >= FIRST_USER_OID and expression.type != oids.INTERNAL:
+                    row = replace(row, args=())  # only in FROM do its OUT parameters get the arguments' collation
+                fields_of_row = self._of(row).fields
+                return fields_of_row[offset] if offset < len(fields_of_row) else _DEFAULT
             case tree.Subquery(query=query):
                 return self._of_column(query.outputs[0].column)
+            case tree.Call(proc=proc) if proc >= FIRST_USER_OID:
+                return self._of_routine(expression)
         return _merged(map(self._of, _arguments(expression)))
+
+    def _of_routine(self, call: tree.Call) -> _Collation:
+        """The result of a user's function. Only polymorphic OUT parameters have the collation of the arguments."""
+        shared, given = self._shared, _merged(map(self._of, call.args))
+        routine = shared.routine(call.proc)
+        if routine is None:
+            return given
+        if call.type == oids.RECORD and routine.result_type == oids.RECORD:
+            fields = (
+                given.passed_on() if one.type_oid in POLYMORPHIC else self._declared(one.type_oid, "", one.domain)
+                for one in outputs(routine)
+            )
+            return _Collation(fields=tuple(fields))
+        if given.fields or given.names or any(collatable(argument.type) for argument in call.args):
+            return given
+        return _implicit(shared.domain_collation(routine.result_domain))
+
+    def _of_row_type(self, oid: int) -> _Collation:
+        if oid not in self._row_types:
+            catalog = self._shared.catalog  # stored text is also read without one
+            row = None if catalog is None else catalog.row_type(oid)
+            columns = () if row is None else fields_of(row)
+            self._row_types[oid] = _Collation(fields=tuple(self._declared(c.type_oid, c.collation) for c in columns))
+        return self._row_types[oid]
+
+    def _declared(self, type_oid: int, name: str, domain: int = 0) -> _Collation:
+        """The collation of a field that is declared so."""
+        if type_oid in RECORD_OIDS:
+            return self._of_row_type(type_oid & ~1)
+        name = name or self._shared.domain_collation(domain)
+        return _OF_CATALOG if not name and innermost(type_oid) == oids.NAME else _implicit(name)
 
     def _of_column(self, column: ColumnId) -> _Collation:
         known = self._known.get(column)
         if known is None:
             self._known[column] = _DEFAULT  # meanwhile: a recursive query refers to itself
-            strength, names = _merged(map(self._of, self._sources.get(column, ())))
-            names -= {"default"}
-            known = self._known[column] = _Collation(min(strength, _Strength.COLUMN), names) if names else _DEFAULT
+            found = self._of_sources(column)
+            known = self._known[column] = found if column in self._inline else found.passed_on()
         return known
 
-    def _fields(self, row: Expression) -> list[_Collation]:
-        """The collation of each field of a row, or of the rows in an array; none if they are not known."""
-        catalog, inner = self._shared.catalog, innermost(row.type)
-        named = catalog.row_type(inner) if is_row_type(inner) and catalog is not None else None
-        if named is not None:
-            return [_implicit(one.collation or "C" * (one.type_oid == oids.NAME)) for one in fields_of(named)]
-        source: Expression | ColumnId | None = row
-        while isinstance(source, tree.ColumnRef | int):
-            source = next(iter(self._sources.get(source if isinstance(source, int) else source.column, ())), None)
-        return [self._of(field) for field in source.args] if isinstance(source, tree.RowExpr) else []
+    def _of_sources(self, column: ColumnId) -> _Collation:
+        """What a column's values bring. A COLLATE in one side of a set operation overrules the other side."""
+        sources = self._sources.get(column, ())
+        return _merged(
+            self._of(self._as_written(one) if isinstance(one, int) and sources[1:] else one) for one in sources
+        )
+
+    def _as_written(self, value: Expression | ColumnId) -> Expression | ColumnId:
+        """The expression in the select list that makes a column; anything else itself."""
+        column = value.column if isinstance(value, tree.ColumnRef) else value
+        sources = self._sources.get(column, ()) if isinstance(column, int) else ()
+        return sources[0] if len(sources) == 1 else value
 
 
-def _explicit(found: _Collation) -> _Collation:
-    return found if found.strength is _Strength.CLAUSE else _DEFAULT
+def _is_clause(value: Expression) -> bool:
+    """Whether a value is written with COLLATE. That clause stays above the casts around it."""
+    while isinstance(value, tree.Relabel | tree.LengthCoercion | tree.DomainCast | tree.ArrayCast):
+        value = value.arg
+    return isinstance(value, tree.Collated) and value.explicit
+
+
+def _of_fields(orders: Iterable[Order]) -> Order:
+    found = tuple(orders)
+    return found if any(found) else ""
 
 
 def _made(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
@@ -231,8 +351,10 @@ def _made(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
             yield from zip(columns, zip(*rows, strict=True), strict=False)
         case tree.FunctionScan(functions=functions, columns=groups):
             for call, group in zip(functions, groups, strict=True):
-                for at, column in enumerate(group):
-                    yield column, (tree.FieldSelect(call, at, oids.TEXT) if is_row_type(call.type) else call,)
+                if key_type(call.type) != oids.RECORD:
+                    yield from ((column, (call,)) for column in group)
+                elif not (isinstance(call, tree.Call) and call.columns):  # else a definition list has declared them
+                    yield from ((one, (tree.FieldSelect(call, at, oids.INTERNAL),)) for at, one in enumerate(group))
         case tree.Insert() | tree.Update() | tree.Delete():
             returned = zip(node.returning or (), node.returning_expressions, strict=False)
             yield from ((output.column, (value,)) for output, value in returned)
@@ -260,10 +382,14 @@ def _within(value: Any) -> Iterator[Expression]:
 
 
 def _merged(collations: Iterable[_Collation]) -> _Collation:
-    best = _DEFAULT
+    strength, names, fields = _DEFAULT
     for one in collations:
-        if one.strength > best.strength:
-            best = one
-        elif one.strength == best.strength:
-            best = _Collation(best.strength, best.names | one.names)
-    return best
+        if one.strength > strength:
+            strength, names = one.strength, one.names
+        elif one.strength == strength and one.names != names:
+            names = tuple(dict.fromkeys(names + one.names))
+        if not fields:
+            fields = one.fields
+        elif one.fields and one.fields is not fields:
+            fields = tuple(map(_merged, zip_longest(fields, one.fields, fillvalue=_DEFAULT)))
+    return _Collation(strength, names, fields)

@@ -14,6 +14,7 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_stored_condition
 from shardforge.sql.bind.tree import (
     ArrayCast,
+    Collated,
     ColumnId,
     ColumnRef,
     DomainCast,
@@ -38,11 +39,14 @@ def value_table(type_oid: int, typmod: int) -> Table:
     return Table(0, "", 0, (column,), (), Sharding("hash"), ())  # type: ignore[arg-type]
 
 
-def over_value(condition: Expression) -> Expression:
+def over_value(condition: Expression, collation: str = "") -> Expression:
     """A condition over `value_table` as one over the value alone."""
 
-    def change(part: Any) -> Placeholder | None:
-        return Placeholder(part.type, part.typmod) if isinstance(part, ColumnRef) else None
+    def change(part: Any) -> Expression | None:
+        if not isinstance(part, ColumnRef):
+            return None
+        value = Placeholder(part.type, part.typmod)
+        return Collated(value, collation, part.type, part.typmod, explicit=False) if collation else value
 
     return rewrite(condition, change)  # type: ignore[no-any-return]
 
@@ -85,6 +89,13 @@ def _field_checks(shared: Shared, value: Expression) -> Expression:
     return FieldChecks(value, tuple(field.type_oid for field in fields_of(row)), checks, value.type)
 
 
+def _rule(shared: Shared, text: str, table: Table, collation: str) -> Expression:
+    """A check of a domain. Its VALUE has the collation of the type below, and not the domain's own."""
+    condition = over_value(bind_stored_condition(shared, text, table, {VALUE: ColumnId(VALUE)}, "check"), collation)
+    shared.by_language = shared.by_language or bool(collation)
+    return condition
+
+
 def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
     """`value`, which is of the type below already, as a value of a domain, or of the array over one."""
     if oid % 2:
@@ -95,13 +106,11 @@ def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
     domain = None if catalog is None else catalog.domain_by_id(oid)
     if catalog is None or domain is None:
         return DomainCast(value, oid, "", "", "", False, (), value.type, value.typmod)
+    shared.meet_collation(domain.collation)
     chain = chain_of(domain, catalog)
     table = value_table(domain.type_oid, domain.typmod)
     checks = tuple(
-        (
-            check.name,
-            over_value(bind_stored_condition(shared, check.expression, table, {VALUE: ColumnId(VALUE)}, "check")),
-        )
+        (check.name, _rule(shared, check.expression, table, shared.domain_collation(part.parent)))
         for part in chain
         for check in sorted(part.checks, key=lambda check: check.name)
     )

@@ -1,190 +1,204 @@
 """Rewrites for nondeterministic collations, under which texts with different characters can be equal. PURE.
 
-Wherever equality decides, sort keys take the place of the texts. What asks for more than that is refused, as much of it
-is by PostgreSQL.
+Wherever equality decides, sort keys take the place of the texts, also in arrays and rows. Searches inside a text are
+refused, as by PostgreSQL 15, except for LIKE. A node that needs no equality asks for no collation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.tree import ColumnId, Expression, keyed
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import is_array, is_row_type
+from shardforge.sql.types.collation.values import BYTEA_ARRAY, Order
 
-_EQUAL, _UNEQUAL = 1948, 1953
-"""The comparisons of bytea."""
-_BYTEA_ARRAY: Final = 1001
-_OF_KEYS: Final = dict.fromkeys((67, 1048, 62, 240, 247), _EQUAL) | dict.fromkeys((157, 1053, 659, 245, 252), _UNEQUAL)
-"""Maps the comparisons of text, character and name to those of their sort keys."""
-_MIN: Final = {oids.BPCHAR: 2245}
-_MIN_OF_TEXT: Final = 2145
-
+_ANY_VALUE: Final = 6291
+_OF_TEXTS: Final = ("text{}", "bpchar{}", "name{}", "name{}text", "text{}name")
+_OF_PARTS: Final = (
+    *(f"{kind}_{sign}" for kind in ("array", "record") for sign in ("eq", "ne")),
+    *("arraycontained", "arraycontains", "arrayoverlap", "array_position", "array_position_start", "array_positions"),
+)
+_OF_KEYS: Final = {
+    **{form.format(sign): f"bytea{sign}" for form in _OF_TEXTS for sign in ("eq", "ne")},
+    **dict.fromkeys(_OF_PARTS, ""),
+}
+"""The functions that test for equality, each with the one that does the same for keys; "": it takes keys too."""
 _LIKE, _NOT_LIKE = ("textlike", "namelike"), ("textnlike", "namenlike")
-_SEARCHES: Final = "substring searches"
-_PATTERNS: Final = {
-    **dict.fromkeys(("texticlike", "texticnlike", "bpchariclike", "bpcharicnlike"), "ILIKE"),
-    **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with"), _SEARCHES),
-    **dict.fromkeys(("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null"), _SEARCHES),
+_SPLITS: Final = ("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null")
+_REFUSED: Final = {
+    **dict.fromkeys(("texticlike", "texticnlike", "nameiclike", "nameicnlike"), "ILIKE"),
+    **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with", *_SPLITS), "substring searches"),
 }
-"""The pattern operations that PostgreSQL refuses too, by the prosrc of their functions."""
-_REFUSED: Final = frozenset(
-    f"{kind}_{operator}" for kind in ("array", "record") for operator in ("eq", "ne", "position", "positions")
-) | {
-    "array_remove",
-    "array_replace",
-    "arraycontained",
-    "arraycontains",
-    "arrayoverlap",
-    "hashbpchar",
-    "hashbpcharextended",
-    "hashtext",
-    "hashtextextended",
-}
-"""Sources of other functions whose result depends on which texts are equal."""
+"""The operations that PostgreSQL refuses too, by the prosrc of their functions."""
+_REGULAR: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
+_HASHES: Final = ("hashbpchar", "hashbpcharextended", "hashtext", "hashtextextended")
 
-Locale: TypeAlias = Callable[[Iterable[Expression]], "str | None"]
-"""The locale of texts together if their collation is not deterministic, else None."""
+Equality: TypeAlias = Callable[[Iterable[Expression]], Order]
+"""The order whose keys tell which of some values are equal; "" if their bytes do."""
 Change: TypeAlias = Callable[[Any], Any]
 
 
-def key(text: Expression, locale: str) -> tree.CollationKey:
-    """The sort key that is compared in place of a text, or of an array of texts. Raises: 0A000 for a row."""
-    if text.type == oids.RECORD or is_row_type(text.type):
-        raise _unsupported("comparing rows")
-    return tree.CollationKey(text, locale, _BYTEA_ARRAY if is_array(text.type) else oids.BYTEA)
+@cache
+def source_of(proc: int) -> str:
+    """The prosrc of a built-in function; "" for a user's."""
+    row = pgdata.proc_by_oid(proc)
+    return "" if row is None else row.prosrc
 
 
-def change_of(node: Any, locale_of: Locale, new_column: Callable[[], ColumnId]) -> Change | None:
+def change_of(node: Any, equality: Equality, new_column: Callable[[], ColumnId]) -> Change | None:
     """The rewrite of a node whose result depends on equality; None if it needs none. Raises: 0A000."""
     match node:
         case tree.Call():
-            return _call(node, locale_of(node.args))
-        case tree.ScalarArrayOp(proc=proc, left=left, array=array) if proc in _OF_KEYS:
-            locale = locale_of((left, array))
-            if locale is not None:
-                return partial(_list_by_keys, locale=locale)
-        case tree.ScalarArrayOp(proc=proc, left=left, array=array) if locale_of((left, array)) is not None:
-            row = pgdata.proc_by_oid(proc)
-            if row is not None and ("like" in row.prosrc or "regex" in row.prosrc):
-                raise _unsupported("matching ANY or ALL")
-        case tree.DistinctTest(proc=proc, left=left, right=right) if proc in _OF_KEYS:
-            locale = locale_of((left, right))
-            if locale is not None:
-                return partial(_test_by_keys, locale=locale)
-        case tree.NullIf(left=left, right=right):
-            locale = locale_of((left, right))
-            if locale is not None:
-                return partial(_null_if, locale=locale)
-        case tree.Window(partition_by=parts):
-            locales = [locale_of((part,)) for part in parts]
-            if any(locales):
-                return lambda window: replace(window, partition_by=_each(window.partition_by, locales))
-        case tree.Aggregate(keys=keys):
-            locales = [locale_of((expression,)) for _, expression in keys]
-            if any(locales):
-                return lambda aggregate: _grouped(aggregate, locales, new_column)
-        case tree.AggregateCall(distinct=True, args=args):
-            locales = [locale_of((argument,)) for argument in args]
-            if any(locales):
-                if node.name != "count":
-                    raise _unsupported(f"{node.name}(DISTINCT ...)")
-                return lambda call: replace(call, args=_each(call.args, locales))
+            return _call(node, equality)
+        case tree.ScalarArrayOp():
+            return _list(node, equality)
+        case tree.DistinctTest(proc=proc, left=left, right=right) if source_of(proc) in _OF_KEYS:
+            if order := equality((left, right)):
+                return partial(_test_by_keys, order=order)
+        case tree.NullIf(proc=proc, left=left, right=right) if source_of(proc) in _OF_KEYS:
+            if order := equality((left, right)):
+                return lambda made: _collated("nullif", (made.left, made.right), order, made.type)
+        case tree.Window(partition_by=parts) if orders := _orders(parts, equality):
+            return lambda window: replace(window, partition_by=_each(window.partition_by, orders))
+        case tree.Aggregate(keys=keys) if orders := _orders([value for _, value in keys], equality):
+            return lambda aggregate: _grouped(aggregate, orders, new_column)
+        case tree.AggregateCall(distinct=True, name="count", args=args) if orders := _orders(args, equality):
+            return lambda call: replace(call, args=_each(call.args, orders))
         case tree.Distinct():
-            return _distinct(node, locale_of)
-        case tree.SetOperation(op=op) if op != "union" or not node.all:
-            return _united(node, locale_of)
-        case tree.Cte(recursive=(_, _, False), columns=columns, types=types):
-            if locale_of(map(tree.ColumnRef, columns, types)) is not None:
-                raise _unsupported("WITH RECURSIVE ... UNION")
+            return _distinct(node, equality)
+        case tree.SetOperation(op="union", all=True):
+            return None
+        case tree.SetOperation() | tree.Cte(recursive=(_, _, False)):
+            if orders := _orders(map(tree.ColumnRef, node.columns, node.types), equality):
+                return lambda made: replace(made, orders=orders)
     return None
 
 
-def _unsupported(what: str) -> QueryError:
-    return unsupported(f"{what} of texts with a nondeterministic collation")
+def _orders(values: Iterable[Expression], equality: Equality) -> tuple[Order, ...]:
+    """The order of each value by itself; none if the bytes of all will do."""
+    found = tuple(equality((value,)) for value in values)
+    return found if any(found) else ()
 
 
-def _call(call: tree.Call, locale: str | None) -> Change | None:
-    if locale is None:
-        return None
-    if call.proc in _OF_KEYS:
-        proc = _OF_KEYS[call.proc]
-        row = pgdata.proc_by_oid(proc)
-        assert row is not None, "PostgreSQL has it"
-        return lambda made: replace(made, proc=proc, args=_each(made.args, [locale] * 2), name=row.proname)
-    known = pgdata.proc_by_oid(call.proc)
-    source = "" if known is None else known.prosrc
-    if source in _LIKE:
-        return lambda made: tree.CollatedCall("like", made.args, locale, oids.BOOL)
-    if source in _NOT_LIKE:
-        return lambda made: tree.BoolOp("not", (tree.CollatedCall("like", made.args, locale, oids.BOOL),))
-    pattern = "regular expressions" if source.startswith(("textregex", "texticregex", "regexp_")) else ""
-    if pattern or source in _PATTERNS:
-        what = pattern or _PATTERNS[source]
-        raise QueryError(f"nondeterministic collations are not supported for {what}", "0A000")
-    if source in _REFUSED:
-        raise _unsupported(call.name)
-    return None
+def _each(values: Sequence[Expression], orders: Sequence[Order]) -> tuple[Expression, ...]:
+    return tuple(map(keyed, values, orders))
 
 
-def _list_by_keys(op: tree.ScalarArrayOp, locale: str) -> tree.ScalarArrayOp:
-    return replace(op, proc=_OF_KEYS[op.proc], left=key(op.left, locale), array=_keys(op.array, locale))
-
-
-def _test_by_keys(test: tree.DistinctTest, locale: str) -> tree.DistinctTest:
-    return replace(test, proc=_OF_KEYS[test.proc], left=key(test.left, locale), right=key(test.right, locale))
-
-
-def _null_if(test: tree.NullIf, locale: str) -> tree.Case:
-    row = pgdata.proc_by_oid(_EQUAL)
+def _of_keys(proc: int) -> pgdata.ProcRow:
+    name = _OF_KEYS[source_of(proc)]
+    row = pgdata.procs_named(name)[0] if name else pgdata.proc_by_oid(proc)
     assert row is not None, "PostgreSQL has it"
-    texts = (key(test.left, locale), key(test.right, locale))
-    equal = tree.Call(_EQUAL, texts, row.prorettype, -1, row.proretset, row.provolatile, row.proisstrict, row.proname)
-    return tree.Case(((equal, tree.Const(None, test.type)),), test.left, test.type, test.typmod)
+    return row
 
 
-def _each(texts: tuple[Expression, ...], locales: list[str | None]) -> tuple[Expression, ...]:
-    return tuple(text if at is None else key(text, at) for text, at in zip(texts, locales, strict=True))
+def _collated(name: str, args: tuple[Expression, ...], order: Order, result: int) -> tree.CollatedCall:
+    return tree.CollatedCall(name, args, order, result, strict=name == "like")
 
 
-def _keys(array: Expression, locale: str) -> Expression:
-    """The keys of an array's texts; those of a list one by one, so that constants stay constants of their own."""
-    if isinstance(array, tree.ArrayExpr) and not array.nested:
-        elements = tuple(key(element, locale) for element in array.elements)
-        return replace(array, elements=elements, type=_BYTEA_ARRAY)
-    return key(array, locale)
+def _call(call: tree.Call, equality: Equality) -> Change | None:
+    source = source_of(call.proc)
+    if source in _OF_KEYS:
+        order, row = equality(call.args), _of_keys(call.proc)
+        orders = (order, order, "")  # a third argument says where a search begins
+        return (lambda c: replace(c, proc=row.oid, name=row.proname, args=_each(c.args, orders))) if order else None
+    if source in ("array_remove", "array_replace"):
+        order = equality(call.args)
+        return (lambda made: _collated(source, made.args, order, made.type)) if order else None
+    if source in _SPLITS and isinstance(call.args[1], tree.Const) and call.args[1].value is None:
+        return _characters(call, equality)
+    if source in _LIKE or source in _NOT_LIKE:
+        order = equality(call.args)
+        return partial(_like, order=order, negated=source in _NOT_LIKE) if order else None
+    _check_allowed(source, call.args, equality)
+    return None
 
 
-def _grouped(
-    aggregate: tree.Aggregate, locales: list[str | None], new_column: Callable[[], ColumnId]
-) -> tree.Aggregate:
-    """Groups by keys. Of the texts in a group, each of which would do, the first by its bytes is shown."""
-    if aggregate.sets is not None or aggregate.grouping:
-        raise _unsupported("grouping sets")
-    keys, shown = [], []
-    for (column, text), locale in zip(aggregate.keys, locales, strict=True):
-        if locale is None:
-            keys.append((column, text))
+def _check_allowed(source: str, args: Iterable[Expression], equality: Equality) -> None:
+    refused = "regular expressions" if source.startswith(_REGULAR) else _REFUSED.get(source)
+    if refused and equality(args):
+        raise QueryError(f"nondeterministic collations are not supported for {refused}", "0A000")
+    if source in _HASHES and equality(args):
+        raise unsupported(f"{source} of texts with a nondeterministic collation")
+
+
+def _like(call: tree.Call, order: Order, *, negated: bool) -> Expression:
+    like = _collated("like", call.args, order, oids.BOOL)
+    return tree.BoolOp("not", (like,)) if negated else like
+
+
+def _characters(call: tree.Call, equality: Equality) -> Change | None:
+    """A text that is cut between its characters is not searched. They are only compared with the text for NULL."""
+    order = equality(call.args) if call.args[2:] else ""
+    if not order:
+        return None
+    if call.retset:
+        raise unsupported(f"{call.name} with a text for NULL under a nondeterministic collation")
+    null = tree.Const(None, oids.TEXT)
+    return lambda made: _collated(
+        "array_replace", (replace(made, args=(*made.args[:2], null)), made.args[2], null), order, made.type
+    )
+
+
+def _list(op: tree.ScalarArrayOp, equality: Equality) -> Change | None:
+    source, values = source_of(op.proc), (op.left, op.array)
+    if source in _OF_KEYS:
+        order = equality(values)
+        return partial(_list_by_keys, order=order) if order else None
+    if (source in _LIKE or source in _NOT_LIKE) and equality(values):
+        raise QueryError("nondeterministic collations are not supported for LIKE", "0A000")
+    _check_allowed(source, values, equality)
+    return None
+
+
+def _list_by_keys(op: tree.ScalarArrayOp, order: Order) -> tree.ScalarArrayOp:
+    """The keys of a list of texts are made one by one, so that constants stay constants of their own."""
+    left, array = keyed(op.left, order), op.array
+    if left.type == oids.BYTEA and isinstance(array, tree.ArrayExpr) and not array.nested:
+        array = replace(array, elements=tuple(keyed(one, order) for one in array.elements), type=BYTEA_ARRAY)
+    else:
+        array = keyed(array, order)
+    return replace(op, proc=_of_keys(op.proc).oid, left=left, array=array)
+
+
+def _test_by_keys(test: tree.DistinctTest, order: Order) -> tree.DistinctTest:
+    return replace(test, proc=_of_keys(test.proc).oid, left=keyed(test.left, order), right=keyed(test.right, order))
+
+
+def _grouped(aggregate: tree.Aggregate, orders: Sequence[Order], new_column: Callable[[], ColumnId]) -> tree.Relation:
+    """Group by keys. Each of a group's values would do, and the first is shown."""
+    keys, firsts = [], []
+    shown: list[tuple[ColumnId, Expression]] = []
+    for (column, value), order in zip(aggregate.keys, orders, strict=True):
+        if not order:
+            keys.append((column, value))
+            shown.append((column, tree.ColumnRef(column, value.type, value.typmod)))
             continue
-        keys.append((new_column(), key(text, locale)))
-        proc = _MIN.get(text.type, _MIN_OF_TEXT)
-        shown.append((column, tree.AggregateCall(proc, "min", (text,), text.type, typmod=text.typmod)))
-    return replace(aggregate, keys=tuple(keys), calls=(*aggregate.calls, *shown))
+        key, of_key = keyed(value, order), new_column()
+        first = column if aggregate.sets is None else new_column()
+        keys.append((of_key, key))
+        firsts.append((first, tree.AggregateCall(_ANY_VALUE, "any_value", (value,), value.type, typmod=value.typmod)))
+        in_set = tree.NullTest(tree.ColumnRef(of_key, key.type), negated=True)
+        when = in_set, tree.ColumnRef(first, value.type, value.typmod)
+        shown.append((column, tree.Case((when,), None, value.type, value.typmod)))
+    grouped = replace(aggregate, keys=tuple(keys), calls=(*aggregate.calls, *firsts))
+    if aggregate.sets is None:
+        return grouped
+    # A grouping set without the key shows NULL in its place.
+    shown += [(column, tree.ColumnRef(column, call.type, call.typmod)) for column, call in aggregate.calls]
+    shown += [(column, tree.ColumnRef(column, oids.INT4)) for column, _ in aggregate.grouping]
+    return tree.Project(grouped, tuple(shown))
 
 
-def _distinct(distinct: tree.Distinct, locale_of: Locale) -> Change | None:
-    if distinct.on:
-        locales = [locale_of((expression,)) for expression in distinct.on]
-        return (lambda made: replace(made, on=_each(made.on, locales))) if any(locales) else None
-    columns = tuple(_columns(distinct.input))
-    locales = [locale_of((column,)) for column in columns]
-    return (lambda made: replace(made, on=_each(columns, locales))) if any(locales) else None
+def _distinct(distinct: tree.Distinct, equality: Equality) -> Change | None:
+    columns = distinct.on or tuple(_columns(distinct.input))
+    orders = _orders(columns, equality)
+    return (lambda made: replace(made, on=_each(made.on or columns, orders))) if orders else None
 
 
 def _columns(relation: Any) -> Iterator[Expression]:
@@ -198,13 +212,3 @@ def _columns(relation: Any) -> Iterator[Expression]:
             yield from _columns(below)
         case _:
             raise unsupported("DISTINCT of such rows beside texts in the order of a language")
-
-
-def _united(operation: tree.SetOperation, locale_of: Locale) -> Change | None:
-    columns = tuple(map(tree.ColumnRef, operation.columns, operation.types))
-    locales = [locale_of((column,)) for column in columns]
-    if not any(locales):
-        return None
-    if operation.op != "union":
-        raise _unsupported(operation.op.upper())
-    return lambda made: tree.Distinct(replace(made, all=True), _each(columns, locales))

@@ -17,10 +17,10 @@ from shardforge.sql.bind.query.from_items import FunctionItem, RangeItem
 from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Scope
 from shardforge.sql.bind.tree import Call, ColumnId, Expression, FunctionScan, Param
-from shardforge.sql.bind.typenames import strings, type_of_node
+from shardforge.sql.bind.typenames import strings, type_of_node, written_type
 from shardforge.sql.bind.walk import field_names, has_set
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Table, fields_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -66,8 +66,7 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
             assert column.id is not None
             group.append(column.id)
         for definition, made, (_, type_oid, _) in zip(given, group, fields, strict=False):
-            if "collClause" in definition["ColumnDef"]:
-                _collate(scope, made, type_oid, definition["ColumnDef"]["collClause"])
+            _collate(scope, made, type_oid, definition["ColumnDef"])
         groups.append(tuple(group))
     if len(columns) == 1 and not node.get("ordinality") and not _is_row(scope, bound[0]):
         item.scalar = columns[0]
@@ -88,14 +87,17 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     return item
 
 
-def _collate(scope: Scope, column: ColumnId, type_oid: int, clause: Node) -> None:
-    """COLLATE in a column definition list. Raises: 42804, 42704."""
-    location = clause.get("location", 0)
-    if not collatable(type_oid):
-        raise scope.shared.error(f"collations are not supported by type {format_type(type_oid)}", "42804", location)
-    name = collation_of(scope.shared, clause, location)
-    if name != "default":
-        scope.shared.collate(column, name)
+def _collate(scope: Scope, column: ColumnId, type_oid: int, definition: Node) -> None:
+    """Note the collation of a column of a definition list: that of its COLLATE or domain. Raises: 42804, 42704."""
+    shared, clause = scope.shared, definition.get("collClause")
+    name = shared.domain_collation(written_type(shared, definition["typeName"]).domain)
+    if clause is not None:
+        location = clause.get("location", 0)
+        if not collatable(type_oid):
+            raise shared.error(f"collations are not supported by type {format_type(type_oid)}", "42804", location)
+        name = collation_of(shared, clause, location)
+    if name:
+        shared.collate(column, name)
 
 
 def _expanded(items: list[Node]) -> list[tuple[Node, list[Node]]]:
@@ -167,14 +169,15 @@ def _scalar_name(row: pgdata.ProcRow | None, function: Node, alias: str | None) 
 def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
     """A relation whose rows a routine holds in a variable; None when the name means none."""
     variables = scope.shared.env.variables
-    found = None if variables is None or scope.shared.silent else variables.relation(name, scope.shared.catalog)
+    found = None if variables is None or scope.shared.silent else variables.relation(name)
     if found is None:
         return None
-    slot, fields = found
+    slot, row_type = found
+    row = scope.shared.catalog.row_type(row_type)
     item = FunctionItem(alias, lambda: scan)
     columns = [
-        RangeColumn(column, type_oid, typmod, item, 0, place, scope.shared.new_column())
-        for place, (column, type_oid, typmod) in enumerate(fields, 1)
+        RangeColumn(c.name, c.type_oid, c.typmod, item, 0, place, scope.shared.new_column(), collation=c.collation)
+        for place, c in enumerate(() if row is None else fields_of(row), 1)
     ]
     ids = tuple(column.id for column in columns if column.id is not None)
     item.columns = columns

@@ -59,6 +59,7 @@ from shardforge.sql.bind.tree.expressions import (
     Subscript,
     SubscriptAssignment,
     XmlValue,
+    keyed,
 )
 from shardforge.sql.bind.tree.relations import (
     Aggregate,
@@ -159,4 +160,5 @@ __all__ = [
     "With",
     "Within",
     "XmlValue",
+    "keyed",
 ]

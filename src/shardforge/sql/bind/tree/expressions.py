@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NewType, TypeAlias
 from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.types.collation.values import Order, key_type, names_in
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.tree.relations import Query
@@ -208,19 +209,28 @@ class CollationKey:
     order: str
     type: int = 17
     typmod: int = -1
-    fields: tuple[str, ...] = ()
-    """The order of each field of a row, where they are known."""
+    fields: tuple[Order, ...] = ()
+    """The order of each field of a row, where they are known. `order` is then the first of them."""
+
+
+def keyed(value: Expression, order: Order) -> Expression:
+    """What stands for a value where it is compared in an order: its key, or itself in the order of bytes."""
+    if not order:
+        return value
+    fields = () if isinstance(order, str) else order
+    return CollationKey(value, next(names_in(order)), key_type(value.type), fields=fields)
 
 
 @tree_node
 class CollatedCall:
-    """A strict, immutable function whose result depends on an order. It is no `Call`, so no index takes it for one."""
+    """An immutable function whose result depends on an order. It is no `Call`, so no index takes it for one."""
 
     name: str
     args: tuple[Expression, ...]
-    order: str
+    order: Order
     type: int
     typmod: int = -1
+    strict: bool = True
 
 
 @tree_node
@@ -296,7 +306,7 @@ class MinMax:
     args: tuple[Expression, ...]
     type: int
     typmod: int = -1
-    order: str = ""
+    order: Order = ""
 
 
 @tree_node
@@ -424,8 +434,10 @@ class AggregateCall:
     direct_args: tuple[Expression, ...] = ()
     """Ordered-set aggregates: the arguments before WITHIN GROUP."""
     typmod: int = -1
-    order: str = ""
+    order: Order = ""
     """The order of texts by which min and max pick."""
+    orders: tuple[Order, ...] = ()
+    """The order in which DISTINCT compares each argument; none if all have that of bytes."""
 
 
 @tree_node

@@ -9,6 +9,7 @@ from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.types.collation.values import Order
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.tree.changes import Delete, Insert, Merge, Update
@@ -220,6 +221,8 @@ class SetOperation:
     right_columns: tuple[ColumnId, ...]
     columns: tuple[ColumnId, ...]
     types: tuple[int, ...]
+    orders: tuple[Order, ...] = ()
+    """For each column, the order whose keys tell which values are equal; none if the bytes of all do."""
 
 
 @tree_node
@@ -235,6 +238,8 @@ class Cte:
     step_columns: tuple[ColumnId, ...] = ()
     materialized: bool = False
     """AS MATERIALIZED: must not be merged into its user."""
+    orders: tuple[Order, ...] = ()
+    """As `SetOperation.orders`, for a recursive UNION."""
 
 
 @tree_node
@@ -291,6 +296,8 @@ class OutputColumn:
     attnum: int = 0
     collation: str | None = ""
     """The column's collation; None when its sources have different ones."""
+    field_collations: tuple[str, ...] = ()
+    """The collation of each field of a row; none if all have that of their type."""
 
 
 @tree_node

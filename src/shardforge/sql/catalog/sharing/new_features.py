@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.catalog.collations import order_of
+from shardforge.sql.catalog.descriptors import CompositeType, Database, Domain
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import ClusterVersion, VersionGate
 
@@ -35,3 +36,7 @@ def require_version(gate: VersionGate, descriptor: Descriptor) -> None:
 def _features(descriptor: Descriptor) -> Iterator[str]:
     if isinstance(descriptor, Database) and descriptor.connection_limit >= 0:
         yield "a CONNECTION LIMIT"
+    if isinstance(descriptor, Domain) and order_of(descriptor.collation):
+        yield "the collation of a language"
+    if isinstance(descriptor, CompositeType) and any(order_of(field.collation) for field in descriptor.columns):
+        yield "the collation of a language"

@@ -79,7 +79,7 @@ def written_type(ddl: Ddl, node: Node) -> WrittenType:
         names = strings(node["names"])
         found = Types(environment(ddl), ()).column_type(names)
         ddl.notice(f"type reference {'.'.join(names)}%TYPE converted to {format_type(found.oid)}")
-        return found
+        return WrittenType(found.oid, found.typmod, found.domain)
     return resolve_type_name(plain, environment(ddl))
 
 

@@ -285,14 +285,6 @@ def output_collation(column: OutputColumn) -> str:
     return column.collation
 
 
-def check_byte_order(ddl: Ddl, node: Node, type_oid: int, place: str) -> str:
-    """The same, where only byte order can be had. Raises: 42704, 0A000."""
-    name = check_collation(ddl, node, type_oid)
-    if order_of(name):
-        raise unsupported(f"the order of a language in {place}", position=position_of(node))
-    return name
-
-
 class _Constraints:
     """The constraints of one column."""
 

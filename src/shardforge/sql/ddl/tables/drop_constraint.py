@@ -51,7 +51,7 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 async def _drop_grouped_by(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
     """Drop the views whose GROUP BY names enough columns only thanks to this primary key; 2BP01 under RESTRICT."""
-    if not index.primary:
+    if not index.is_primary_key:
         return
     plan = DropPlan()
     for relation, view in list(ddl.catalog.queries()):

@@ -6,16 +6,18 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, fields_of
 from shardforge.sql.catalog.keyspace import is_misplaced
 from shardforge.sql.catalog.sharing.libraries import expressions_of, has_unchecked_expressions
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
+from shardforge.sql.types.collation.values import names_in
 from shardforge.versions import ClusterVersion
 
 
@@ -39,6 +41,12 @@ def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree")
 
 def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
     """Raises: 0A000 for a constraint that would have to compare by a nondeterministic collation, and cannot."""
+    if (
+        index.name
+        and (index.admits_once or index.exclusion)
+        and _has_loose_field(ddl, [p.type_oid for p in index.columns])
+    ):
+        raise unsupported("a key over rows that have a field with a nondeterministic collation")
     loose = [part for part in index.columns if is_nondeterministic(part.collation or collation_below(table, part))]
     if not loose or not index.name:
         return
@@ -52,15 +60,22 @@ def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
         raise unsupported("a unique index over an expression with a nondeterministic collation")
 
 
+def _has_loose_field(ddl: Ddl, types: Iterable[int]) -> bool:
+    """Whether a row among these types has a nondeterministic collation at any depth. Keys have the bytes of rows."""
+    rows = filter(None, (ddl.catalog.row_type(oid & ~1) for oid in types if oid in RECORD_OIDS))
+    fields = [field for row in rows for field in fields_of(row)]
+    return any(is_nondeterministic(field.collation) or _has_loose_field(ddl, (field.type_oid,)) for field in fields)
+
+
 def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
     """The recorded orders of ICU that the expressions and the predicate of an index use at this node."""
     found: set[str] = set()
     for text in expressions_of(index):
         for node in walk.nodes(expressions.bind(ddl, table, text)):
             if isinstance(node, tree.CollationKey):
-                found.update(node.fields)
+                found.update(names_in(node.fields))
             if isinstance(node, tree.CollationKey | tree.CollatedCall | tree.MinMax):
-                found.add(node.order)
+                found.update(names_in(node.order))
     return tuple(sorted(map(recorded, filter(is_of_icu, found))))
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import PROVIDERS, UTF8, builtin_locale, libc_order
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
@@ -111,7 +112,13 @@ def _version(collation: Collation) -> str | None:
 
 async def refresh_version(ddl: Ddl, node: Node) -> str:
     """ALTER COLLATION ... REFRESH VERSION."""
-    found = await altered_object(ddl, strings(node["collname"]), Collation)
+    names = strings(node["collname"])
+    if object_named(ddl.catalog, Collation, names, ddl.search_path).id < FIRST_USER_OID:
+        if ddl.ctx.access is not None:
+            raise QueryError(f"must be owner of collation {names[-1]}", "42501")
+        ddl.notice("version has not changed")  # a built-in collation always shows the version of the node's library
+        return "ALTER COLLATION"
+    found = await altered_object(ddl, names, Collation)
     now = _version(found)
     if now == found.library:
         ddl.notice("version has not changed")

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, missing, range_var
-from shardforge.sql.ddl.tables.definition import check_byte_order
+from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.typed_tables import tables_to_alter
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
@@ -47,9 +48,7 @@ def _attribute(ddl: Ddl, wanted: Node, number: int) -> Column:
     if type_by_oid(written.oid).kind == "p":
         shown = type_by_oid(written.oid).display
         raise QueryError(f'column "{wanted["colname"]}" has pseudo-type {shown}', "42P16")
-    collation = (
-        check_byte_order(ddl, wanted["collClause"], written.oid, "a composite type") if "collClause" in wanted else ""
-    )
+    collation = column_collation(ddl, wanted, written.oid, written.domain)
     name = checked_name(wanted["colname"])
     return Column(number, name, written.oid, written.typmod, collation=collation, domain=written.domain)
 
@@ -65,6 +64,8 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
             wanted = command["def"]["ColumnDef"]
             _ensure_new(found, columns, wanted["colname"])
             columns += (_attribute(ddl, wanted, max((c.id for c in (*found.columns, *columns)), default=0) + 1),)
+            if is_nondeterministic(columns[-1].collation):  # a unique index may have the rows by their bytes
+                refuse_stored(ddl, found)
             continue
         if kind not in ("AT_DropColumn", "AT_AlterColumnType"):
             raise unsupported("this form of ALTER TYPE")

@@ -25,7 +25,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import evaluator, scan_rows
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
-from shardforge.sql.ddl.tables.definition import check_byte_order
+from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.common import altered_type, composites_over, creation_place
 from shardforge.sql.stored.chosen_names import object_names
@@ -55,7 +55,7 @@ async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
         raise unsupported("a domain over an array of a domain")
     if not supported(written.oid):
         raise unsupported(f"type {below.display}", position=position_of(node["typeName"]))
-    collation = check_byte_order(ddl, node["collClause"], written.oid, "a domain") if "collClause" in node else ""
+    collation = check_collation(ddl, node["collClause"], written.oid) if "collClause" in node else ""
     oid = DOMAIN_OIDS.start + 2 * await ddl.new_oid()
     domain = Domain(
         oid,

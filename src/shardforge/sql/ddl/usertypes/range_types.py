@@ -10,12 +10,12 @@ from typing import Any, Final
 from shardforge.encoding.storedtypes import range_type_oid
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.collations import column_order
+from shardforge.sql.catalog.collations import column_order, order_of
 from shardforge.sql.catalog.descriptors import RangeType
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, split_name, strings
-from shardforge.sql.ddl.tables.definition import check_byte_order
+from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.common import creation_place
 from shardforge.sql.stored.chosen_names import NAME_MAX
@@ -52,8 +52,8 @@ async def create_range(ddl: Ddl, node: Node) -> str:
         )
     named = ""
     if "collation" in given:
-        named = check_byte_order(ddl, {"collname": given["collation"]["names"]}, written.oid, "a range type")
-    if column_order(named, written.oid, ddl.catalog.database.text_order):
+        named = check_collation(ddl, {"collname": given["collation"]["names"]}, written.oid)
+    if order_of(named) or column_order(named, written.oid, ddl.catalog.database.text_order):
         raise unsupported("the order of a language in a range type", hint='Say COLLATION = "C".')
     oid = range_type_oid(written.oid, await ddl.new_oid())
     if not oid:

@@ -22,6 +22,7 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
+from shardforge.sql.types.collation.values import Order
 
 T = TypeVar("T")
 
@@ -38,6 +39,7 @@ class CteOperator(NamedTuple):
     union_all: bool
     types: Sequence[int]
     modifies: bool
+    orders: Sequence[Order] = ()
 
 
 class With(Operator):
@@ -163,7 +165,7 @@ class _Recursion(Cursor):
         self._cte = cte
         self._step = step
         self._run = run
-        self._key_of = row_key_function(cte.types)
+        self._key_of = row_key_function(cte.types, cte.orders)
         self._seen = None if cte.union_all else SeenKeys(run.allowance())
         self._accounts = [Account(run)]
         """The accounts of the working table that is read, and of the one that is made."""

@@ -89,7 +89,7 @@ class Distinct(Operator):
         super().__init__(source.columns)
         self._source = source
         self._on = key_function(on, source.layout) if on else None
-        self._whole = _whole_keys(types)
+        self._whole = _whole_keys(row_key_function(types))
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -145,8 +145,7 @@ class _FirstsInOrder(Staged):
             yield [row for _, row in pairs]
 
 
-def _whole_keys(types: Sequence[int]) -> Keys:
-    whole = row_key_function(types)
+def _whole_keys(whole: Callable[[Row], Any] | None) -> Keys:
     return (lambda rows: rows) if whole is None else (lambda rows: list(map(whole, rows)))
 
 
@@ -160,14 +159,15 @@ class SetOperation(Operator):
         keep_all: bool,
         left: Operator,
         right: Operator,
-        types: Sequence[int],
+        key: Callable[[Row], Any] | None,
     ) -> None:
+        """`key` makes what a row is compared by; None if that is the row itself."""
         super().__init__(columns)
         self._op = op
         self._all = keep_all
         self._left = left
         self._right = right
-        self._keys = _whole_keys(types)
+        self._keys = _whole_keys(key)
 
     def open(self, run: Run) -> Cursor:
         if self._op == "union":

@@ -16,7 +16,8 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.aggregates.plain import by_source
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import is_array, sort_key
+from shardforge.sql.types.collation.values import Order, comparable
+from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
 
 OrderedSet = Callable[..., Any]
@@ -24,10 +25,10 @@ OrderedSet = Callable[..., Any]
 Between = Callable[[Any, Any, float], Any]
 
 
-def ordered_set(name: str, arg_types: tuple[int, ...]) -> OrderedSet | None:
+def ordered_set(name: str, arg_types: tuple[int, ...], order: Order = "") -> OrderedSet | None:
     """The implementation of an ordered-set aggregate, or None. The types of direct arguments come first."""
     if name == "mode":
-        return _mode(arg_types[0])
+        return _mode(arg_types[0], order)
     if name == "percentile_disc":
         return _percentile(None, arg_types[0])
     if name == "percentile_cont":
@@ -88,8 +89,8 @@ def _percentile(between: Between | None, direct_type: int) -> OrderedSet:
     return many if is_array(direct_type) else one
 
 
-def _mode(oid: int) -> OrderedSet:
-    key = sort_key(oid)
+def _mode(oid: int, order: Order) -> OrderedSet:
+    key = comparable(order, oid)
 
     def most_frequent(values: Iterator[Any], _count: int) -> Any:
         best, best_count = None, 0

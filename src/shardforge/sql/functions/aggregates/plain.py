@@ -31,7 +31,7 @@ from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_div
 from shardforge.sql.functions.numbers.numeric_math import variance
 from shardforge.sql.functions.registry import load
 from shardforge.sql.types import float_arithmetic, oids
-from shardforge.sql.types.collation.values import comparable, key_type, value_key
+from shardforge.sql.types.collation.values import Order, comparable, key_type, value_key
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import EXACT
 from shardforge.sql.types.registry import is_array, sort_key
@@ -246,7 +246,7 @@ def _extreme(
     return _extreme_by(key, better)
 
 
-def extreme_in(order: str, oid: int, *, greatest: bool) -> AggregateImplementation:
+def extreme_in(order: Order, oid: int, *, greatest: bool) -> AggregateImplementation:
     """Build min or max in an order of texts. It picks the value whose key the usual one would pick."""
     better, key = operator.gt if greatest else operator.lt, comparable(order, oid)
     if key_type(oid) == oids.RECORD:  # rows may differ in their fields' types, which their own functions refuse

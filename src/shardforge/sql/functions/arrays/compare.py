@@ -200,7 +200,11 @@ def array_positions(arg_types: tuple[int, ...], _result_type: int) -> Callable[.
 @implements("array_remove", typed=True)
 def array_remove(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array | None]:
     """The array without an element."""
-    key = element_key(arg_types[0])
+    return removing_by(element_key(arg_types[0]))
+
+
+def removing_by(key: Key) -> Callable[..., Array | None]:
+    """`array_remove` for elements that are equal where their keys are."""
 
     def call(array: Array | None, unwanted: Any) -> Array | None:
         if array is None:
@@ -217,7 +221,11 @@ def array_remove(arg_types: tuple[int, ...], _result_type: int) -> Callable[...,
 @implements("array_replace", typed=True)
 def array_replace(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., Array | None]:
     """The array with one element in place of another."""
-    key = element_key(arg_types[0])
+    return replacing_by(element_key(arg_types[0]))
+
+
+def replacing_by(key: Key) -> Callable[..., Array | None]:
+    """`array_replace` for elements that are equal where their keys are."""
 
     def call(array: Array | None, old: Any, new: Any) -> Array | None:
         if array is None:

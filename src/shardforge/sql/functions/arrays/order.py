@@ -15,7 +15,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.array import EMPTY
-from shardforge.sql.types.collation.values import key_type, value_key
+from shardforge.sql.types.collation.values import Order, key_type, value_key
 from shardforge.sql.types.values import Array
 
 
@@ -80,7 +80,7 @@ def array_sort(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., A
     return lambda array, *options: _picked(array, _sorted_places(array, arg_types[0], *options))
 
 
-def array_sort_in(order: str, oid: int) -> Callable[..., Array]:
+def array_sort_in(order: Order, oid: int) -> Callable[..., Array]:
     """`array_sort` in an order of texts."""
     keys_of = value_key(order, oid)
     return lambda array, *options: _picked(array, _sorted_places(keys_of(array), key_type(oid), *options))

@@ -130,7 +130,7 @@ def _value(expression: Expression) -> Any:
         case tree.Relabel(arg=arg):
             return _value(arg)
         case tree.CollationKey(arg=arg, order=order, fields=fields) if (value := _value(arg)) is not _UNKNOWN:
-            return None if value is None else value_key(order, arg.type, fields)(value)
+            return None if value is None else value_key(fields or order, arg.type)(value)
         case tree.NullTest(arg=arg, negated=negated, row=False) if (value := _value(arg)) is not _UNKNOWN:
             return (value is None) is not negated
         case tree.BooleanTest(arg=arg, test=test, negated=negated) if (value := _value(arg)) is not _UNKNOWN:

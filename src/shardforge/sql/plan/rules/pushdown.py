@@ -74,6 +74,8 @@ def _push(relation: Relation, conditions: Conditions) -> Relation:
             return _apply(replace(relation, input=_push(inner, conditions)))
         case tree.Sort(input=inner) | tree.LockRows(input=inner) | tree.Distinct(input=inner, on=()):
             return replace(relation, input=_push(inner, conditions))
+        case tree.SetOperation(orders=orders) if orders:  # a condition may tell apart what their keys take for equal
+            return with_conditions(_set_operation(relation, []), conditions)
         case tree.SetOperation():
             return _set_operation(relation, conditions)
         case tree.With(ctes=ctes, body=body):

@@ -5,7 +5,7 @@ The key of a text or a document is a bytea. That of an array or a row has the ke
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
@@ -21,6 +21,8 @@ from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Array, Record
 
 Key: TypeAlias = Callable[[Any], Any]
+Order: TypeAlias = "str | tuple[Order, ...]"
+"""The name of an order (`orders`), or that of each field of a row. One name for a row is that of all its texts."""
 
 BYTEA_ARRAY: Final = 1001
 TEXTS: Final = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.CITEXT})
@@ -42,12 +44,22 @@ def key_type(type_oid: int) -> int:
     return 0
 
 
-def value_key(order: str, type_oid: int, fields: tuple[str, ...] = ()) -> Key:
-    """A function from values that are not NULL to their keys. `fields`: the order of each field of a row, if known."""
+def names_in(order: Order) -> Iterator[str]:
+    """The names of the orders that make keys, in a row at any depth."""
+    if not isinstance(order, str):
+        for field in order:
+            yield from names_in(field)
+    elif order:
+        yield order
+
+
+def value_key(order: Order, type_oid: int) -> Key:
+    """A function from values that are not NULL to their keys."""
     if innermost(type_oid) != type_oid:
-        return _of_arrays(value_key(order, innermost(type_oid), fields))
+        return _of_arrays(value_key(order, innermost(type_oid)))
     if key_type(type_oid) == oids.RECORD:
-        return _of_rows(order, fields)
+        return _of_rows(order)
+    assert isinstance(order, str), "only rows have fields"
     key = text_key(order)
     if type_oid == oids.BPCHAR:
         return lambda text: key(text.rstrip(" "))
@@ -58,7 +70,7 @@ def value_key(order: str, type_oid: int, fields: tuple[str, ...] = ()) -> Key:
     return key
 
 
-def comparable(order: str, type_oid: int) -> Key | None:
+def comparable(order: Order, type_oid: int) -> Key | None:
     """A function from values to what Python compares in their order; None if it does so with themselves."""
     if not order:
         return sort_key(type_oid)
@@ -66,7 +78,7 @@ def comparable(order: str, type_oid: int) -> Key | None:
     return key if plain is None else lambda value: plain(key(value))
 
 
-def keys_in(orders: Sequence[str], types: Sequence[int]) -> Callable[[Sequence[Any]], list[Any]]:
+def keys_in(orders: Sequence[Order], types: Sequence[int]) -> Callable[[Sequence[Any]], list[Any]]:
     """A function from the values of the first of some columns to a list with keys for those that have an order."""
     keys = [(place, value_key(order, types[place])) for place, order in enumerate(orders) if order]
 
@@ -86,16 +98,24 @@ def _of_arrays(key: Key) -> Key:
     )
 
 
-def _of_rows(order: str, fields: tuple[str, ...]) -> Key:
+def _of_rows(order: Order) -> Key:
     @lru_cache(maxsize=16)
     def of_shape(types: tuple[int, ...]) -> Key:
-        given = fields if len(fields) == len(types) else ["" if oid == oids.NAME else order for oid in types]
-        orders = [one if key_type(oid) else "" for one, oid in zip(given, types, strict=True)]
+        given: list[Order] = ["" if oid == oids.NAME or not isinstance(order, str) else order for oid in types]
+        if not isinstance(order, str) and len(order) == len(types):
+            given = list(order)
+        orders = [one if _fits(one, oid) else "" for one, oid in zip(given, types, strict=True)]
         keyed = keys_in(orders, types)
         key_types = tuple(key_type(oid) if one else oid for one, oid in zip(orders, types, strict=True))
         return lambda row: Record(keyed(row), key_types)
 
     return lambda row: of_shape(tuple(field_types(row)))(row)
+
+
+def _fits(order: Order, type_oid: int) -> bool:
+    """Whether a field has keys in an order. The rows of one expression may differ in the types of their fields."""
+    kind = key_type(type_oid)
+    return bool(kind) if isinstance(order, str) else kind in (oids.RECORD, oids.RECORD_ARRAY)
 
 
 def _with_keys(tree: Any, key: Key) -> Any:
