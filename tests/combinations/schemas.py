@@ -2,6 +2,7 @@
 
 Every relation has the integer columns id, k, r and v, so that any expression fits any of them. The values are few, so
 that statements often meet a key, a bound or a policy. Foreign keys lead from r to id, or from (r, k) to (id, k).
+Every relation also has the text n, which ignores case. Conditions, triggers and some unique keys compare it.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from typing import TypeVar
 
 T = TypeVar("T")
 COLUMNS = ("id", "k", "r", "v")
+ANY_CASE = "CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
+NAMES = ("ann", "bob", "cy", "dee", "eve", "fay", "gus")
 ROLES = ("member", "keeper")
 STORED = range(1, 7)
 """The values of the first rows. Every partitioned table has a place for these."""
@@ -35,8 +38,19 @@ class Dice(Random):
         """At least one of the items, in any order."""
         return self.sample(items, self.randint(1, min(most, len(items))))
 
+    def spelled(self, name: str) -> str:
+        """A name in any case."""
+        return self.choice([name, name.upper(), name.title()])
+
+    def name(self) -> str:
+        """A literal for the column n."""
+        return repr(self.spelled(self.choice(NAMES)))
+
     def condition(self, prefix: str = "") -> str:
         """A condition that most rows fulfil."""
+        if self.chance(20):
+            tests = [f"<> {self.name()}", f"NOT IN ({self.name()}, 'Zoe')", f"IS DISTINCT FROM {self.name()}", "< 'Fb'"]
+            return f"{prefix}n {self.choice(tests)}"
         test = self.choice([f"<> {self.randint(1, 6)}", f"< {self.randint(5, 8)}", f"> {self.randint(1, 2)}"])
         return f"{prefix}{self.choice(COLUMNS)} {test}"
 
@@ -57,7 +71,7 @@ class Relation:
     referenced: bool = False
     instead: bool = False
     """Whether INSTEAD OF triggers are on this view or on one below."""
-    rows: list[dict[str, int | None]] = field(default_factory=list)
+    rows: list[dict[str, int | str | None]] = field(default_factory=list)
     """The first rows that are inserted by its name."""
 
     @property
@@ -72,7 +86,7 @@ class Schema:
 
     def __init__(self, seed: int) -> None:
         self._dice = dice = Dice(f"schema {seed}")
-        self.tables: list[str] = []
+        self.tables = [ANY_CASE]
         self.features: list[str] = []
         self.relations: list[Relation] = []
         self.roots: list[Relation] = []
@@ -93,9 +107,11 @@ class Schema:
             rows = table.rows
             if order is not None:
                 rows = rows[::-1] if order.chance(30) else order.sample(rows, len(rows))
-            values = ", ".join(str(tuple(row[name] for name in COLUMNS)).replace("None", "NULL") for row in rows)
+            values = ", ".join(
+                str(tuple(row[name] for name in (*COLUMNS, "n"))).replace("None", "NULL") for row in rows
+            )
             if rows:
-                found.append(f"INSERT INTO {table.name} (id, k, r, v) VALUES {values}")
+                found.append(f"INSERT INTO {table.name} (id, k, r, v, n) VALUES {values}")
         return found
 
     def definition(self) -> list[str]:
@@ -117,16 +133,18 @@ class Schema:
         if "r" not in by and dice.chance(90):
             table.key = ("id", "k") if "k" in by or dice.chance(15) else ("id",)
         if dice.chance(25):
-            table.unique = tuple(dict.fromkeys(["v", *by]))
+            table.unique = tuple(dict.fromkeys([dice.choice("vvn"), *by]))
         columns = ["id int", f"k int DEFAULT {dice.randint(1, 6)}", f"r int{dice.maybe(70, ' DEFAULT 2')}"]
         columns.append(f"v int{dice.maybe(20, ' NOT NULL')}{dice.maybe(50, ' DEFAULT 7')}")
+        columns.append(f"n text COLLATE any_case{dice.maybe(50, f' DEFAULT {dice.name()}')}")
         if dice.chance(25):
             columns.append("g int GENERATED ALWAYS AS (k * 10 + v) STORED")
         if dice.chance(25):
             columns.append("CONSTRAINT small CHECK (v < 9)")
         keys = [f"PRIMARY KEY ({', '.join(table.key)})"] if table.key else []
         if table.unique:
-            keys.append(f"UNIQUE ({', '.join(table.unique)}){dice.maybe(25, self._deferrable())}")
+            timing = dice.maybe(0 if "n" in table.unique else 25, self._deferrable())
+            keys.append(f"UNIQUE ({', '.join(table.unique)}){timing}")
         self.relations.append(table)
         self.roots.append(table)
         method = dice.choice(["LIST", "RANGE", "HASH"])
@@ -138,15 +156,18 @@ class Schema:
         elif kind == "inherited":
             self._children(table)
         if dice.chance(20):
-            self.tables.append(f"CREATE INDEX ON {name} ({dice.choice(['r', 'k', 'r, k'])})")
+            self.tables.append(f"CREATE INDEX ON {name} ({dice.choice(['r', 'k', 'r, k', 'n'])})")
         referable = [one for one in self.roots if one.key and (one is not table or dice.chance(15))]
         if referable and dice.chance(85):
             self._foreign_key(table, dice.choice(referable), nullable="r" not in by)
 
-    def _rows(self, count: int) -> list[dict[str, int | None]]:
+    def _rows(self, count: int) -> list[dict[str, int | str | None]]:
         dice = self._dice
         pairs = zip(sorted(dice.sample(STORED, count)), dice.sample(STORED, count), strict=True)
-        return [{"id": number, "k": dice.choice(STORED), "r": dice.choice(STORED), "v": v} for number, v in pairs]
+        return [
+            {"id": number, "k": dice.choice(STORED), "r": dice.choice(STORED), "v": v, "n": dice.spelled(NAMES[v])}
+            for number, v in pairs
+        ]
 
     def _deferrable(self) -> str:
         return f" DEFERRABLE{self._dice.maybe(50, ' INITIALLY DEFERRED')}"
@@ -228,7 +249,7 @@ class Schema:
         below = dice.choice(views if views and dice.chance(50) else self.roots if dice.chance(70) else self.relations)
         names = {"r": "v", "v": "r"} if dice.chance(25) else {}
         view = Relation(name, below.key, tuple(names.get(one, one) for one in below.unique), shows=below)
-        columns = [f"{one} AS {names[one]}" if one in names else one for one in dice.sample(COLUMNS, 4)]
+        columns = [f"{one} AS {names[one]}" if one in names else one for one in dice.sample((*COLUMNS, "n"), 5)]
         if dice.chance(25):
             columns.insert(dice.randrange(5), "id + v AS total")
         # PostgreSQL 15 forgets the condition of a security barrier that leads to INSTEAD OF triggers.
@@ -260,8 +281,8 @@ class Schema:
     def _instead(self, view: Relation, below: Relation) -> None:
         dice, same = self._dice, "id = OLD.id AND k = OLD.k"
         changes = {
-            "INSERT": f"INSERT INTO {below.name} (id, k, r, v) VALUES (NEW.id, NEW.k, NEW.r, NEW.v);",
-            "UPDATE": f"UPDATE {below.name} SET k = NEW.k, r = NEW.r, v = NEW.v WHERE {same};",
+            "INSERT": f"INSERT INTO {below.name} (id, k, r, v, n) VALUES (NEW.id, NEW.k, NEW.r, NEW.v, NEW.n);",
+            "UPDATE": f"UPDATE {below.name} SET k = NEW.k, r = NEW.r, v = NEW.v, n = NEW.n WHERE {same};",
             "DELETE": f"DELETE FROM {below.name} WHERE {same};",
         }
         for event in dice.some(EVENTS, 3):
@@ -309,7 +330,7 @@ class Schema:
         on = dice.choice(self.roots if dice.chance(55) else self.relations)
         name = f"{dice.choice('Ptt')}{number}"  # foreign keys take their turn between P and t
         timing, row = dice.choice(["BEFORE", "AFTER"]), not on.shows and dice.chance(65)
-        events, told, clauses = dice.some(EVENTS, 3), "OLD, NEW", ""
+        events, told, clauses = dice.some(EVENTS, 3), "OLD, NEW, OLD IS DISTINCT FROM NEW, OLD.n = NEW.n", ""
         if timing == "AFTER" and not on.shows and not (row and (on.partitioned or on.above)) and dice.chance(35):
             events = events[:1]
             ages = {"INSERT": ["NEW"], "UPDATE": ["OLD", "NEW"], "DELETE": ["OLD"]}[events[0]]
@@ -317,6 +338,7 @@ class Schema:
             # PostgreSQL 15 captures a row before its generated column is computed, if the partition has another layout.
             shown = "(id, k, r, v)" if on.partitioned else "t"
             told += "".join(f", ARRAY(SELECT {shown}::text FROM {age}_rows t ORDER BY 1)" for age in ages)
+            told += f", (SELECT (count(DISTINCT n), lower(max(n))) FROM {ages[-1]}_rows)"
         if dice.chance(15):
             told += f", '{SEES}', (SELECT (count(*), sum(v)) FROM {dice.choice(self.roots).name})"
         work = self._meddling(on, events) if row and timing == "BEFORE" else ""
@@ -330,6 +352,8 @@ class Schema:
         constraint = row and timing == "AFTER" and not clauses and dice.chance(20)
         ages = [age for age, without in (("OLD.", "INSERT"), ("NEW.", "DELETE")) if without not in events]
         when = f" WHEN ({dice.condition(dice.choice(ages))})" if row and ages and dice.chance(30) else ""
+        if row and len(ages) == 2 and dice.chance(30):
+            when = " WHEN (OLD.n IS DISTINCT FROM NEW.n)"
         self.features.append(
             f'CREATE {"CONSTRAINT " * constraint}TRIGGER "{name}" {timing} {listed} ON {on.name}'
             f"{self._deferrable() if constraint else clauses} FOR EACH {'ROW' if row else 'STATEMENT'}{when}"

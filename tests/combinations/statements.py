@@ -42,7 +42,7 @@ class Statements:
             values["v"] = str(dice.randint(1, 9))
         if defaults and dice.chance(15):
             values[dice.choice(COLUMNS[1:])] = "DEFAULT"
-        return f"({', '.join(values.values())})"
+        return f"({', '.join(values.values())}, {dice.name()})"
 
     def _rows(self, target: Relation, *, fresh: int, defaults: bool = True) -> str:
         count = self._dice.choice([1, 1, 2, 3])
@@ -57,6 +57,7 @@ class Statements:
         dice = self._dice
         number = dice.choice(STORED)
         few = [f"t.id IN {tuple(sorted(dice.sample(STORED, 2)))}", f"t.{dice.choice(COLUMNS)} = {number}"]
+        few.append(f"t.n = {dice.name()}")
         tests = [f"t.id = {number}"] * 4 + few + [dice.condition("t.")]
         return dice.maybe(92, f" WHERE {dice.choice(tests)}")
 
@@ -73,13 +74,15 @@ class Statements:
             values += [f"t.{name} + {6 if far else step}", "DEFAULT"]
             values += [f"{other}.{name}" for other in others] * 4
             found.append(f"{name} = {dice.choice(values)}")
+        if dice.chance(25):
+            found.append(f"n = {dice.choice(['upper(t.n)', 'lower(t.n)', dice.name(), *(f'{o}.n' for o in others)])}")
         return ", ".join(found)
 
     def _joined(self, word: str) -> str:
         """A join that finds at most one partner for a row: PostgreSQL takes any of several."""
         dice = self._dice
         other = dice.choice(self._schema.relations).name
-        source = f"(SELECT id, min(k) k, min(r) r, min(v) v FROM {other} GROUP BY id) s"
+        source = f"(SELECT id, min(k) k, min(r) r, min(v) v, upper(min(n)) n FROM {other} GROUP BY id) s"
         return f" {word} {source} WHERE s.id = t.{dice.choice(['id', 'r'])} AND s.id = {dice.choice(STORED)}"
 
     def _source(self, target: Relation, fresh: int) -> str:
@@ -87,10 +90,10 @@ class Statements:
         if dice.chance(85):
             return self._rows(target, fresh=fresh)
         other = dice.choice(self._schema.relations).name
-        return f"SELECT id + {dice.choice([0, 2, 6])}, k, r, v FROM {other} t{self._where()} ORDER BY 1, 2, 3, 4"
+        return f"SELECT id + {dice.choice([0, 2, 6])}, k, r, v, n FROM {other} t{self._where()} ORDER BY 1, 2, 3, 4, 5"
 
     def _insert(self, target: Relation) -> str:
-        return f"INSERT INTO {target.name} AS t (id, k, r, v) {self._source(target, 85)}{self._returning(target)}"
+        return f"INSERT INTO {target.name} AS t (id, k, r, v, n) {self._source(target, 85)}{self._returning(target)}"
 
     def _upsert(self, target: Relation) -> str:
         dice = self._dice
@@ -101,7 +104,7 @@ class Statements:
             where = dice.maybe(30, f" WHERE {dice.condition(dice.choice(['t.', 'excluded.']))}")
             action = f"UPDATE SET {self._assignments(target, 'excluded')}{where}"
         return (
-            f"INSERT INTO {target.name} AS t (id, k, r, v) {self._source(target, 25)}"
+            f"INSERT INTO {target.name} AS t (id, k, r, v, n) {self._source(target, 25)}"
             f" ON CONFLICT{arbiter} DO {action}{self._returning(target)}"
         )
 
@@ -125,12 +128,13 @@ class Statements:
         clauses = [
             f"WHEN MATCHED AND {dice.condition('t.')} THEN {dice.choice(['DELETE', 'DELETE', 'DO NOTHING'])}",
             f"WHEN MATCHED THEN UPDATE SET {self._assignments(target, 's')}",
-            "WHEN NOT MATCHED THEN INSERT (id, k, r, v) VALUES (s.id, s.k, s.r, s.v)",
+            "WHEN NOT MATCHED THEN INSERT (id, k, r, v, n) VALUES (s.id, s.k, s.r, s.v, s.n)",
         ]
         chosen = [clause for clause in clauses if dice.chance(65)] or clauses
         row = self._row(target, fresh=30, defaults=False).replace("NULL", "NULL::int")
         return (
-            f"MERGE INTO {self._named(target)} USING (VALUES {row}) s (id, k, r, v) ON t.id = s.id {' '.join(chosen)}"
+            f"MERGE INTO {self._named(target)} USING (VALUES {row}) s (id, k, r, v, n)"
+            f" ON t.id = s.id {' '.join(chosen)}"
         )
 
     def _with(self, target: Relation) -> str:
@@ -138,9 +142,10 @@ class Statements:
         dice, other = self._dice, self._target()
         first = dice.choice([f"DELETE FROM {target.name} t", f"UPDATE {target.name} t SET {self._assignments(target)}"])
         return (
-            f"WITH changed AS ({first}{self._where()} RETURNING id, k, r, v)"
-            f" INSERT INTO {other.name} AS t (id, k, r, v)"
-            f" SELECT id + {dice.choice([0, 2, 6])}, k, r, v FROM changed ORDER BY 1, 2, 3, 4{self._returning(other)}"
+            f"WITH changed AS ({first}{self._where()} RETURNING id, k, r, v, n)"
+            f" INSERT INTO {other.name} AS t (id, k, r, v, n)"
+            f" SELECT id + {dice.choice([0, 2, 6])}, k, r, v, n FROM changed"
+            f" ORDER BY 1, 2, 3, 4, 5{self._returning(other)}"
         )
 
     def _other(self, target: Relation) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from bench.servers import beside_postgres, postgres_folder
-from tests.combinations import evaluation
+from tests.combinations import collations, evaluation
 from tests.combinations.compare import Answer, agrees, compare, dsn_of
 
 
@@ -29,6 +29,15 @@ def test_random_statements_make_the_calls_that_postgresql_makes(fast_paths: bool
     assert counts["differences"] == 0, "the output has each statement"
     assert counts["without error"] > 100
     assert counts["calls"] > 100
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+def test_collations_travel_with_values_as_in_postgresql() -> None:
+    with beside_postgres() as (postgres, shardforge):
+        counts = collations.compare(postgres.dsn, shardforge.dsn, range(300))
+    assert counts["differences"] == 0, "the output has each query"
+    assert counts["without error"] > 250
 
 
 def test_the_order_of_calls_counts_unless_postgresql_varies_it() -> None:
