@@ -2,7 +2,7 @@
 
 A tsvector is its lexemes in order, each with its places: four times the position, and the weight (3 for A to 0 for D).
 A tsquery is kept as PostgreSQL writes it, and taken apart when it is used.
-Source: PostgreSQL 15, src/backend/utils/adt/{tsvector,tsvector_parser,tsquery}.c.
+Source: PostgreSQL 15, src/backend/utils/adt/{tsvector,tsvector_parser,tsquery,tsquery_op,tsquery_util}.c.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import chain, starmap
 from operator import itemgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.encoding.json_texts import lexemes_text
 from shardforge.errors import QueryError, abridged
@@ -307,6 +307,58 @@ def _normal_query(text: str) -> str:
     return format_query(parse_query(text) if len(text) <= sliced.SMALL else read_query(text, Word))
 
 
+# ---------------------------------------------------------------- the order of queries
+
+_ORDER: Final = {"<>": 0, "|": 1, "&": 2, "!": 3}
+
+
+@cache
+def _checksums() -> tuple[int, ...]:
+    table = []
+    for value in range(256):
+        for _ in range(8):
+            value = value >> 1 ^ (0xEDB88320 if value & 1 else 0)
+        table.append(value)
+    return tuple(table)
+
+
+def _checksum(data: bytes) -> int:
+    """The signed number that PostgreSQL sorts words by first: not quite the CRC-32 of others."""
+    table, found = _checksums(), 0xFFFFFFFF
+    for byte in data:
+        found = table[found >> 24 ^ byte] ^ found << 8 & 0xFFFFFFFF
+    return (found ^ 0x7FFFFFFF) - 0x80000000
+
+
+def word_key(word: Word) -> tuple[Any, ...]:
+    """The key by which a word of a query sorts. Its weights and its star do not count."""
+    data = word.lexeme.encode()
+    return 1, -_checksum(data), data
+
+
+def operator_key(op: str, operands: Sequence[tuple[Any, ...]], distance: int = 0) -> tuple[Any, ...]:
+    """The key by which an operator sorts, given the keys of its operands, the last of the text first."""
+    return 0, _ORDER[op], -len(operands), tuple(operands), -distance
+
+
+def _measured(tree: Query) -> tuple[int, int, tuple[Any, ...]]:
+    """The number of a query's words and operators, the bytes that PostgreSQL keeps of the words, and its key."""
+    yield_point()
+    if isinstance(tree, Word):
+        return 1, len(tree.lexeme.encode()) + 1, word_key(tree)
+    if isinstance(tree, Not):
+        count, size, key = _measured(tree.arg)
+        return count + 1, size, operator_key("!", (key,))
+    right, left = _measured(tree.right), _measured(tree.left)
+    return right[0] + left[0] + 1, right[1] + left[1], operator_key(tree.op, (right[2], left[2]), tree.distance)
+
+
+def query_sort_key(text: str) -> tuple[Any, ...]:
+    """Queries sort by their size first. The text at the end keeps apart those that differ only in weights."""
+    tree = parse_query(text)
+    return (0,) if tree is None else (*_measured(tree), text)
+
+
 # ---------------------------------------------------------------- binary forms
 
 
@@ -414,5 +466,5 @@ CODECS = (
         _vector_sender,
         sort_key=lexemes_text,
     ),
-    Codec(oids.TSQUERY, plain(_normal_query), plain(same), _query_receiver, _query_sender),
+    Codec(oids.TSQUERY, plain(_normal_query), plain(same), _query_receiver, _query_sender, sort_key=query_sort_key),
 )

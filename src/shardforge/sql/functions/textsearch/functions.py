@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch.joined import weighted
@@ -225,7 +226,9 @@ def unnest(vector: TsVector) -> Iterator[tuple[str, Array | None, Array | None]]
 
 
 for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
-    implements(f"tsvector_{_name}", f"tsquery_{_name}")(getattr(operator, _name))
+    implements(f"tsvector_{_name}")(getattr(operator, _name))
+for _name, _compare in ordered():
+    implements(f"tsquery_{_name}", typed=True)(by_sort_key(_compare))
 
 # ---------------------------------------------------------------- queries
 

@@ -6,13 +6,11 @@ Source: PostgreSQL 15, src/backend/utils/adt/{tsquery_rewrite,tsquery_util}.c, s
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
 from typing import Any, Final, NamedTuple
 
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.textsearch import Both, Not, Query, Word, format_query, parse_query
+from shardforge.sql.types.textsearch import Both, Not, Query, Word, format_query, operator_key, parse_query, word_key
 
-_ORDER: Final = {"<>": 0, "|": 1, "&": 2, "!": 3}
 _FLAT: Final = ("&", "|")
 
 
@@ -29,34 +27,15 @@ class _Node(NamedTuple):
     """Put in place of another: nothing is replaced within it."""
 
 
-@cache
-def _checksums() -> tuple[int, ...]:
-    table = []
-    for value in range(256):
-        for _ in range(8):
-            value = value >> 1 ^ (0xEDB88320 if value & 1 else 0)
-        table.append(value)
-    return tuple(table)
-
-
-def _checksum(data: bytes) -> int:
-    """The signed number that PostgreSQL sorts words by first: not quite the CRC-32 of others."""
-    table, found = _checksums(), 0xFFFFFFFF
-    for byte in data:
-        found = table[found >> 24 ^ byte] ^ found << 8 & 0xFFFFFFFF
-    return (found ^ 0x7FFFFFFF) - 0x80000000
-
-
 def _operator(op: str, operands: Sequence[_Node], distance: int = 0) -> _Node:
-    key = (0, _ORDER[op], -len(operands), tuple(operand.key for operand in operands), -distance)
+    key = operator_key(op, [operand.key for operand in operands], distance)
     return _Node(key, None, op, tuple(operands), distance)
 
 
 def _node(query: Query, *, flat: bool) -> _Node:
     """The query as a node. `flat`: a & b & c is one operator, and its operands are sorted."""
     if isinstance(query, Word):
-        data = query.lexeme.encode()
-        return _Node((1, -_checksum(data), data), query)
+        return _Node(word_key(query), query)
     if isinstance(query, Not):
         return _operator("!", (_node(query.arg, flat=flat),))
     operands = [_node(query.right, flat=flat), _node(query.left, flat=flat)]
