@@ -94,7 +94,7 @@ def test_views_show_the_whole_cluster_at_every_node() -> None:
             )
             kinds = ("transactionid", "tuple"), ("advisory", "advisory"), ("relation", "relation")
             assert found == [(pids[n + 1], *kinds[n], wanted[n], f"{{{pids[0]}}}") for n in range(3)]
-            assert await client.value(f"SELECT count(*) FROM pg_locks WHERE pid = {pids[0]} AND granted") == 4
+            assert await client.value(f"SELECT count(*) FROM pg_locks WHERE pid = {pids[0]} AND granted") == 5
             assert await client.value("SELECT n_tup_ins + n_tup_upd FROM pg_stat_user_tables WHERE relname = 't'") == 2
             assert await client.value("SELECT max(tup_inserted) FROM pg_stat_database") == 1
             assert await client.rows("SELECT pid, tuples_processed FROM pg_stat_progress_copy") == [(pids[0], 5)]

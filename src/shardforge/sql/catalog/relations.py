@@ -208,6 +208,10 @@ class VirtualContext(Protocol):
         """(pid, how far its statement is) of those that the user may watch."""
         ...
 
+    def number_of(self, activity: Activity) -> int:
+        """The number of a session's transaction."""
+        ...
+
     def table_locks(self) -> Iterable[tuple[int, int, int, bool]]:
         """(pid, table oid, mode, granted) of every table lock and waiter."""
         ...

@@ -34,6 +34,7 @@ from shardforge.sql.catalog.replication.positions import (
 from shardforge.sql.catalog.replication.slots import Sending, Slot, all_slots
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.functions.system.system_columns import numbered
 from shardforge.sql.session.cluster.activity import DETAILS, DOING, PROGRESSING, RECEIVING, SENDING
 from shardforge.sql.session.cluster.lock_view import LockView
 from shardforge.sql.session.cluster.statistics import Reading
@@ -112,6 +113,12 @@ class Introspection:
         """Return more about the sessions, by their process ids."""
         found = wait_here(DETAILS.ask_all(self.session.instance, None))
         return {pid: one for process in found for pid, one in process.items()}
+
+    def number_of(self, activity: Activity) -> int:
+        """The number of a session's transaction. The reader's own is allocated now, if it was never asked for."""
+        if activity.pid == self.session.process_id and activity.xact_start is not None:
+            return numbered(self.session.function_host, activity.xact_start)
+        return activity.number or 0
 
     def progress(self) -> Iterator[tuple[int, Progress]]:
         """Yield the progress of COPY and of index builds, for the sessions that the user may watch."""

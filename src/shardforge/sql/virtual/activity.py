@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
 from shardforge.sql.catalog.relations import Details, Setting, VirtualContext
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.functions.system.system_columns import xid_of
 from shardforge.sql.types.datetime.timezone import NamedZone, abbreviations_at, find_zone, zone_names
 from shardforge.sql.types.network import client_address
@@ -80,6 +82,28 @@ def pg_stat_gssapi(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_locks")
 def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
+    """Every lock, with a name for its holder's transaction, by which the locks of one can be joined."""
+    writers = {pid for pid, _, mode, granted in ctx.table_locks() if granted and mode > TableLockMode.ACCESS_SHARE}
+    sessions = list(ctx.activity())
+    names = {a.pid: f"{a.pid}/{(a.xact_start or 0) % 2**32}" for a in sessions}
+    own = (_own_id(a.pid, ctx.number_of(a)) for a in sessions if a.pid in writers and a.number is not None)
+    for lock in chain(own, _locks(ctx)):
+        yield {**lock, "virtualtransaction": names[lock["pid"]]} if lock["pid"] in names else lock
+
+
+def _own_id(pid: int, number: int) -> Record:
+    """The lock that PostgreSQL gives a transaction on its own id, once it does more than read."""
+    return {
+        "locktype": "transactionid",
+        "transactionid": xid_of(number),
+        "pid": pid,
+        "mode": "ExclusiveLock",
+        "granted": True,
+        "fastpath": False,
+    }
+
+
+def _locks(ctx: VirtualContext) -> Iterator[Record]:
     """Locks on tables, on numbers, and on rows: of these PostgreSQL lists only those that are waited for."""
     for pid, table, mode, granted in ctx.table_locks():
         yield {

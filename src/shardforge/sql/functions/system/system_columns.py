@@ -10,6 +10,7 @@ from typing import Final
 
 from shardforge.errors import unsupported
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.tid import Tid
 
@@ -30,10 +31,14 @@ def xid_of(number: int) -> int:
 @implements("pg_current_xact_id", context=True)
 def current_transaction(context: EvalContext) -> int:
     """The number of the transaction that the statement is in. As in PostgreSQL, it is allocated at its first use."""
-    session = context.session
-    if session.numbered_us != context.transaction_us:
+    return numbered(context.session, context.transaction_us)
+
+
+def numbered(session: FunctionHost, transaction_us: int) -> int:
+    """The number of the session's transaction that began then. It gets one if it has none."""
+    if session.numbered_us != transaction_us:
         session.number = transaction_number(session.unique_us(), session.process_id)
-        session.numbered_us = context.transaction_us
+        session.numbered_us = transaction_us
     return session.number
 
 
