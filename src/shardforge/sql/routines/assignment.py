@@ -57,8 +57,14 @@ def _domain_rules(variable: Variable, environment: BindEnvironment) -> Function:
 
 
 def field_rules(type_oid: int, environment: BindEnvironment) -> list[Function]:
-    """The checks of the domains in a row type's fields, over a row that is the first parameter."""
+    """The checks of the domains in a row type's fields, over a row that is the first parameter.
+
+    The type may be a domain over a row type, whose own rules hold as well.
+    """
     row, shared = environment.catalog.row_type(type_oid), Shared(environment)
+    domain = environment.catalog.domain_by_id(type_oid)
+    if domain is not None:
+        return [compile_expression(ordered(in_domains(shared, Param(0, domain.type_oid), type_oid), shared), {})]
     rules = []
     for place, field in enumerate(() if row is None else fields_of(row)):
         value = FieldSelect(Param(0, type_oid), place, field.type_oid, field.typmod)

@@ -24,6 +24,7 @@ from shardforge.sql.bind.expressions.casts import (
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
 from shardforge.sql.bind.expressions.collation import COLLATION_FOR
+from shardforge.sql.bind.expressions.declared_domains import heeding_domain
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
@@ -158,6 +159,8 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
         target, written = lookup_type(scope.shared, list(name), location)
     except QueryError:
         return None
+    if len(name) == 1 and _is_temporary(scope, target):
+        return None
     if target in DOMAIN_OIDS:
         return _as_domain(scope, target, written, arguments, location)
     (source,) = arguments.types
@@ -169,6 +172,14 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
         elif way.kind != "relabel":
             return None
     return coerce_to_target(scope, arguments.values[0], target, -1, EXPLICIT, arguments.locations[0])
+
+
+def _is_temporary(scope: Scope, type_oid: int) -> bool:
+    """Whether a type is in a temporary schema. There a session could make it hide a function from trusted code."""
+    catalog = scope.shared.catalog
+    found = None if catalog is None else catalog.type_by_id(type_oid)
+    schema = None if found is None else catalog.schema_by_id(found.schema_id)
+    return schema is not None and bool(schema.temporary_session)
 
 
 def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, location: int) -> Expression | None:
@@ -245,7 +256,7 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
             "42809",
             location,
         )
-    return make_call(scope, found, arguments, location)
+    return heeding_domain(scope, make_call(scope, found, arguments, location))
 
 
 def refuse_aggregate_clauses(scope: Scope, node: Node, allowed: Collection[str] = ()) -> None:

@@ -27,7 +27,7 @@ from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
 
 _FUNCTIONS = frozenset(("json_to_record", "jsonb_to_record", "json_to_recordset", "jsonb_to_recordset"))
-_POPULATING = frozenset(
+POPULATING = frozenset(
     ("json_populate_record", "jsonb_populate_record", "json_populate_recordset", "jsonb_populate_recordset")
 )
 
@@ -211,7 +211,7 @@ def record_reader(
     function: str, columns: Sequence[Column]
 ) -> Callable[[EvalContext, str | Jsonb | None], Iterator[tuple[Any, ...]]]:
     """The rows of json[b]_to_record (always one) or json[b]_to_recordset; 0A000 for other functions."""
-    if function in _POPULATING:
+    if function in POPULATING:
         return _populated_with(function, columns)
     if function not in _FUNCTIONS:
         raise unsupported(f"function {function} with a column definition list")
@@ -256,24 +256,28 @@ def _readers_of(ctx: EvalContext, function: str, result: int, base: Record | Non
 
 
 def populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., Any]]:
-    """The factory of json_populate_record or a similar function, for the types of a call."""
+    """The factory of json_populate_record or a similar function, for the types of a call.
+
+    Where the row is of a domain, the binder adds that as the last argument.
+    """
 
     def factory(arg_types: tuple[int, ...], result: int) -> Callable[..., Any]:
         if result != oids.RECORD and not types.is_row_type(result):
             raise QueryError(f"first argument of {function} must be a row type", "42804")
 
-        def checked(ctx: EvalContext, row: Record) -> Record:
+        def checked(ctx: EvalContext, row: Record, more: tuple[Any, ...]) -> Record:
             if result != oids.RECORD:
-                ctx.session.routines.in_field_domains(row, result)
+                ctx.session.routines.in_field_domains(row, more[-1] if arg_types[-1] == oids.REGTYPE else result)
             return row
 
-        def one(ctx: EvalContext, base: Record | None, value: str | Jsonb | None, _as_text: bool = False) -> Any:
+        def one(ctx: EvalContext, base: Record | None, value: str | Jsonb | None, *more: Any) -> Any:
             readers = _readers_of(ctx, function, result, base)
-            return base if value is None else checked(ctx, _record(_read(value), readers, base))
+            return base if value is None else checked(ctx, _record(_read(value), readers, base), more)
 
-        def many(ctx: EvalContext, base: Record | None, value: str | Jsonb | None, _as_text: bool = False) -> Any:
+        def many(ctx: EvalContext, base: Record | None, value: str | Jsonb | None, *more: Any) -> Any:
             readers = _readers_of(ctx, function, result, base)
-            return () if value is None else (checked(ctx, row) for row in _records(function, value, readers, base))
+            rows = () if value is None else _records(function, value, readers, base)
+            return (checked(ctx, row, more) for row in rows)
 
         return many if function.endswith("recordset") else one
 
@@ -317,5 +321,5 @@ def other_row(detail: str) -> QueryError:
 
 for _function in sorted(_FUNCTIONS):
     implements(_function)(_without_columns(_function))
-for _function in sorted(_POPULATING):
+for _function in sorted(POPULATING):
     implements(_function, context=True, typed=True)(populating(_function))
