@@ -35,16 +35,25 @@ def with_keys(query: Node, catalog: CatalogSnapshot, search_path: Sequence[str])
     sources = list(_tables(select.get("fromClause", [])))
     if len(sources) != 1 and "lockingClause" not in select:
         return query
-    targets = []
+    aliases: dict[int, list[tuple[str, Table]]] = {}
     for source in sources:
         found = catalog.relation(source.get("schemaname"), source["relname"], search_path)
-        if isinstance(found, Table):
-            alias = source.get("alias", {}).get("aliasname", source["relname"])
+        alias = source.get("alias", {}).get("aliasname", source["relname"])
+        if isinstance(found, Table) and (len(sources) == 1 or _is_locked(alias, select["lockingClause"])):
+            aliases.setdefault(found.id, []).append((alias, found))
+    targets = []
+    for (alias, found), *others in aliases.values():
+        if not others:  # else the cursor stands on several rows of the table
             for name in _key(found):
                 fields = [{"String": {"sval": alias}}, {"String": {"sval": name}}]
                 value = {"ColumnRef": {"fields": fields}}
                 targets.append({"ResTarget": {"name": f"{_PREFIX}{found.id}", "val": value}})
     return {"SelectStmt": {**select, "targetList": [*select.get("targetList", ()), *targets]}} if targets else query
+
+
+def _is_locked(alias: str, clauses: list[Node]) -> bool:
+    lists = (clause["LockingClause"].get("lockedRels") for clause in clauses)
+    return any(named is None or any(one["RangeVar"]["relname"] == alias for one in named) for named in lists)
 
 
 def _tables(items: list[Node]) -> Iterator[Node]:

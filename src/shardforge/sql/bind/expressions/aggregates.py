@@ -19,8 +19,8 @@ from shardforge.sql.bind.placement import CLAUSES, check_aggregate
 from shardforge.sql.bind.query.sorting import require_equality, require_order, sort_key
 from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import AggregateCall, Call, ColumnRef, Const, Expression, SortKey
-from shardforge.sql.bind.walk import has_set, nodes
+from shardforge.sql.bind.tree import AggregateCall, Call, Collated, ColumnRef, Const, Expression, SortKey
+from shardforge.sql.bind.walk import has_set, nodes, references
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.functions.aggregates.plain import COLLECTED
 from shardforge.sql.types import oids
@@ -67,8 +67,7 @@ def make_aggregate(
     order = tuple(bind_order(scope, node.get("agg_order", []), args, arguments))
     distinct = bool(node.get("agg_distinct"))
     if distinct:
-        sites = [location_of(item["SortBy"]["node"]) for item in node.get("agg_order", [])]
-        _check_distinct(scope, args, order, sites, location)
+        _check_distinct(scope, args, order, [item["SortBy"] for item in node.get("agg_order", [])], location)
     return AggregateCall(row.oid, name, args, result, distinct, order, bind_filter(scope, node), star)
 
 
@@ -91,15 +90,16 @@ def _check_distinct(
     scope: Scope,
     args: tuple[Expression, ...],
     order: tuple[SortKey, ...],
-    sites: list[int | None],
+    sorts: list[Node],
     location: int,
 ) -> None:
-    for key, at in zip(order, sites, strict=True):
-        if key.expression not in args:
+    for key, sort in zip(order, sorts, strict=True):
+        by_bytes = key.expression.arg if isinstance(key.expression, Collated) and "useOp" in sort else None
+        if key.expression not in args and by_bytes not in args:
             raise scope.shared.error(
                 "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
                 "42P10",
-                at,
+                location_of(sort["node"]),
             )
     for arg in args:
         require_equality(scope, arg.type, location)
@@ -116,7 +116,7 @@ def bind_filter(scope: Scope, node: Node) -> Expression | None:
 
 def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int) -> Expression:
     """Hand the call to its level and refer to it."""
-    home = home_of(scope, made)
+    home = _level_of(scope, made, location)
     check_aggregate(home, location)
     for part in nodes(made):
         if isinstance(part, ColumnRef) and part.column in home.aggregates:
@@ -131,6 +131,17 @@ def _place(scope: Scope, made: AggregateCall, row: pgdata.ProcRow, location: int
     home.aggregates[column] = made
     scope.leave(home, column)
     return scope.shared.reference(column, made.type, made.typmod, location)
+
+
+def _level_of(scope: Scope, made: AggregateCall, location: int) -> Scope:
+    """The level that computes a call. The arguments before WITHIN GROUP do not decide it. Raises: 42803."""
+    if not made.direct_args:
+        return home_of(scope, made)
+    home = home_of(scope, replace(made, direct_args=()))
+    if references(made.direct_args) and home_of(scope, made.direct_args).depth > home.depth:
+        message = "outer-level aggregate cannot contain a lower-level variable in its direct arguments"
+        raise scope.shared.error(message, "42803", location)
+    return home
 
 
 def _check_contents(scope: Scope, home: Scope, made: AggregateCall, location: int) -> None:

@@ -25,7 +25,7 @@ from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
-_BARE: Final = re.compile(r'[^."\s]*+')
+_BARE: Final = re.compile(r"[^.\s]*+")
 
 
 def split_name(text: str) -> list[str]:

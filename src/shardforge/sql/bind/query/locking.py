@@ -95,6 +95,8 @@ def bind_locking(scope: Scope, clauses: list[Node], source: RangeItem | None) ->
                 raise scope.shared.error(f"{word} must specify unqualified relation names", "42601", location)
             with_names = (leaf for leaf in leaves if not (isinstance(leaf, SubqueryItem) and leaf.unnamed))
             found = [leaf for leaf in with_names if leaf.alias == relation["relname"]]
+            if not found and any(entry.alias == relation["relname"] for entry in scope.namespace):
+                raise scope.shared.error(f"{word} cannot be applied to a join", "0A000", location)
             if not found:
                 raise scope.shared.error(
                     f'relation "{relation["relname"]}" in {word} clause not found in FROM clause',
@@ -119,6 +121,8 @@ def _lock(
     if item.nullable and (item.table is not None or isinstance(item, SubqueryItem)):
         raise scope.shared.error(f"{word} cannot be applied to the nullable side of an outer join", "0A000", location)
     if item.table is not None:
+        if item.table.query is not None:
+            raise scope.shared.error(f'cannot lock rows in materialized view "{item.table.name}"', "42809")
         scope.shared.env.needs.relation(item.table.id, "w")
         if isinstance(item, TableItem):  # a row is locked only by those who may update it
             row = Visible(item.alias, item.columns, item)

@@ -76,8 +76,12 @@ def _cycle(clause: Node, names: Iterable[str], error: Raise) -> tuple[_Added, _A
     mark, path = clause["cycle_mark_column"], clause["cycle_path_column"]
     met = _operation("=", _row(columns), _column(_TERM, path), "AEXPR_OP_ANY")
     value, default = clause["cycle_mark_value"], clause["cycle_mark_default"]
-    marked = {"CaseExpr": {"args": [{"CaseWhen": {"expr": met, "result": value}}], "defresult": default}}
-    return _Added("cycle mark", mark, default, marked), _path("cycle path", path, columns)
+
+    def marked(condition: Node) -> Node:
+        return {"CaseExpr": {"args": [{"CaseWhen": {"expr": condition, "result": value}}], "defresult": default}}
+
+    first = marked({"A_Const": {"boolval": {}}})  # the default, in the type that suits both marks
+    return _Added("cycle mark", mark, first, marked(met)), _path("cycle path", path, columns)
 
 
 def _columns(wanted: list[Node], names: Iterable[str], word: str, error: Raise) -> list[Node]:

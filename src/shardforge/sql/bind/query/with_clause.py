@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_cte.c.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from shardforge.sql.bind.expressions.casts import type_name
@@ -86,6 +87,9 @@ def _bind_cte(scope: Scope, node: Node, recursive: bool, before: list[CteEntry])
     query = node["ctequery"]
     kind = next(iter(query))
     if kind in _CHANGES:
+        if recursive and _mentions(query, name):
+            message = f'recursive query "{name}" must not contain data-modifying statements'
+            raise scope.shared.error(message, "42P19", location)
         return _bind_change(scope, node, entry, kind)
     if kind != "SelectStmt":
         raise scope.shared.unsupported("this statement in WITH", location)
@@ -145,20 +149,41 @@ def _bind_change(scope: Scope, node: Node, entry: CteEntry, kind: str) -> CteEnt
 
 def _mentions(node: Any, name: str) -> bool:
     """Whether a FROM item inside means the WITH query of that name outside."""
+    return any(_references(node, name))
+
+
+def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, str]]:
+    """The FROM items that mean the WITH query of that name outside, each with what forbids a recursion there."""
     if isinstance(node, list):
-        return any(_mentions(item, name) for item in node)
+        for item in node:
+            yield from _references(item, name, within)
     if not isinstance(node, dict):
-        return False
+        return
     if "withClause" in node:
         own = [item["CommonTableExpr"] for item in node["withClause"]["ctes"]]
         at = next((n for n, item in enumerate(own) if item["ctename"] == name), None)
         if at is not None:  # theirs hides it, without RECURSIVE from the next on
             outside = [] if node["withClause"].get("recursive") else own[: at + 1]
-            return _mentions([item["ctequery"] for item in outside], name)
+            yield from _references([item["ctequery"] for item in outside], name, within)
+            return
     var = node.get("RangeVar")
     if var is not None and var.get("relname") == name and "schemaname" not in var:
-        return True
-    return any(_mentions(value, name) for value in node.values())
+        yield var, within
+    for key, value in node.items():
+        yield from _references(value, name, within or _needs_all_rows(node, key))
+
+
+def _needs_all_rows(node: Node, key: str) -> str:
+    """The construct, if any, that would give other rows when this part of it came round by round."""
+    if key == "subselect":
+        return "a subquery"
+    if key not in ("larg", "rarg"):
+        return ""
+    if node.get("jointype") in ("JOIN_FULL", "JOIN_RIGHT" if key == "larg" else "JOIN_LEFT"):
+        return "an outer join"
+    if node.get("op") == "SETOP_EXCEPT" and (key == "rarg" or node.get("all")):
+        return "EXCEPT"
+    return "INTERSECT" if node.get("op") == "SETOP_INTERSECT" and node.get("all") else ""
 
 
 def _bind_recursive(scope: Scope, node: Node, entry: CteEntry, select: Node, before: list[CteEntry]) -> CteEntry:
@@ -179,6 +204,10 @@ def _bind_recursive(scope: Scope, node: Node, entry: CteEntry, select: Node, bef
     ):
         if clause in select:
             raise shared.error(f"{word} in a recursive query is not implemented", "0A000")
+    for reference, within in _references(select["rarg"], name):
+        if within:
+            message = f'recursive reference to query "{name}" must not appear within {within}'
+            raise shared.error(message, "42P19", reference.get("location", 0))
     level = Scope(shared, scope)
     level.ctes[name] = entry
     if "withClause" in select:
