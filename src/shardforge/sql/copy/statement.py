@@ -33,6 +33,7 @@ from shardforge.sql.copy.from_stdin import CopyIn, Insertion
 from shardforge.sql.copy.options import column_list, copy_format, with_columns
 from shardforge.sql.copy.skipping import SkippedRows
 from shardforge.sql.parse import Node
+from shardforge.sql.parse.statements import with_outer_into
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.results.outcome import Outcome, Row
@@ -87,9 +88,6 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
     inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
     prepared.take_miss(inner)
     if inner.columns is None:
-        into = query.get("SelectStmt", {}).get("intoClause")
-        if into is not None:
-            raise QueryError("COPY (SELECT INTO) is not supported", "0A000")
         raise QueryError("COPY query must have a RETURNING clause", "0A000")
     names = [column.name for column in inner.columns]
     form = with_columns(form, node, names, relation, known or names)
@@ -113,6 +111,8 @@ def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, 
     """Return the format and the query of a COPY TO, and the name and columns of its relation, if it has one."""
     query = node.get("query")
     if query is not None:
+        if "intoClause" in with_outer_into(query).get("SelectStmt", ()):
+            raise QueryError("COPY (SELECT INTO) is not supported", "0A000")
         return copy_format(node, session.settings.show("client_encoding")), query, "", ()
     relation = node["relation"]
     found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)

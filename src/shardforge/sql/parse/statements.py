@@ -68,7 +68,21 @@ class _LongStatement(Statement):
 
 
 def _statement(node: Node, text: str, offset: int = 0) -> Statement:
-    return (Statement if len(text) <= LONG_TEXT else _LongStatement)(node, text, offset)
+    return (Statement if len(text) <= LONG_TEXT else _LongStatement)(with_outer_into(node), text, offset)
+
+
+def with_outer_into(node: Node) -> Node:
+    """The statement with the INTO of a set operation at its top. The grammar gives that to the first SELECT."""
+    path = [node.get("SelectStmt", {})]
+    while "larg" in path[-1]:
+        path.append(path[-1]["larg"])
+    if len(path) == 1 or "intoClause" not in path[-1]:
+        return node
+    made = dict(path.pop())
+    into = made.pop("intoClause")
+    for outer in reversed(path):
+        made = {**outer, "larg": made}
+    return {"SelectStmt": {**made, "intoClause": into}}
 
 
 class _RawStatement(msgspec.Struct):

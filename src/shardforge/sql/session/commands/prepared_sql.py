@@ -107,6 +107,8 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
         raise TransactionError("DECLARE CURSOR can only be used in transaction blocks", "25P01")
     if name in session.cursors:
         raise QueryError(f'cursor "{name}" already exists', "42P03")
+    if "intoClause" in node["query"]["SelectStmt"]:
+        raise QueryError("SELECT ... INTO is not allowed here", "42601")
     session.transaction()  # its end closes the cursor, also if the query needs no transaction
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")

@@ -54,8 +54,10 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
     exists_ok = node.get("if_not_exists", False)
     with context.transaction.as_of_now():
         made = await create_table_for_query(into, inner.columns, SessionDdl(session), exists_ok)
-    if made is None or into.get("skipData"):
+    if made is None:
         return Outcome("CREATE TABLE AS")
+    if into.get("skipData"):
+        return Outcome("SELECT 0" if "ExecuteStmt" in node["query"] else "CREATE TABLE AS")
     insert = {"relation": materialized.computed(session.catalog, made), **_source_of_insert(query)}
     filling = replace(statement, node={"InsertStmt": insert})
     filled = await session.runner.run(session.runner.prepare_parsed(filling, types, variables=variables), params)
