@@ -33,6 +33,12 @@ _STORED_ALIKE: Final = {1043: 25, 650: 869}
 """varchar has text's classes, cidr has inet's."""
 
 
+def refuse_index_method(name: str) -> None:
+    """Raises: 55000 for an access method of indexes, where one of tables is wanted."""
+    if name in ACCESS_METHODS:
+        raise QueryError(f'access method "{name}" is not of type TABLE', "55000")
+
+
 @cache
 def _classes(method: str) -> tuple[OpclassRow, ...]:
     return tuple(row for row in pgdata.opclasses() if row.opcmethod == ACCESS_METHODS[method])

@@ -119,15 +119,15 @@ class SequenceFunctions:
     def setval(self, oid: int, value: int, called: bool) -> None:
         """Set the position, at once and whatever becomes of the transaction. Raises: 22003."""
         sequence = defined(self._user, oid)
+        state = self._state
+        if state.modes.reads_only and not sequence.temporary_session:
+            raise _read_only("setval()")
         if not sequence.minimum <= value <= sequence.maximum:
             raise QueryError(
                 f'setval: value {value} is out of bounds for sequence "{sequence.name}"'
                 f" ({sequence.minimum}..{sequence.maximum})",
                 "22003",
             )
-        state = self._state
-        if state.modes.reads_only and not sequence.temporary_session:
-            raise _read_only("setval()")
         wait_here(self._user.locked(oid, partial(self._store.set, value=value, called=called)))
         if called:
             state.current[sequence.id] = value

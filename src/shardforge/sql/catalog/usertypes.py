@@ -75,6 +75,10 @@ class UserTypes:
                         return oid + 1
         return 0
 
+    def is_array_name(self, schema_id: int, name: str) -> bool:
+        """Whether an array type has the name, which it gives up for any type that is made with it."""
+        return self.named(schema_id, name) % 2 == 1
+
     def array_name(self, schema_id: int, of: str) -> str:
         """The name of the array over a type: with as many underscores in front as make it unlike other types'."""
         name = f"_{of}".encode()[:63].decode(errors="ignore")

@@ -14,6 +14,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence, Table
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import (
     checked_name,
@@ -82,9 +83,9 @@ def _owner(ddl: Ddl, sequence: Sequence, node: Node) -> tuple[int, int] | None:
     table = ddl.catalog.relation(schema, name, ddl.search_path)
     if table is None:
         raise QueryError(f'relation "{shown(schema, name)}" does not exist', "42P01")
-    if not isinstance(table, Table):
+    if not isinstance(table, Table | VirtualTable):
         raise QueryError(f'sequence cannot be owned by relation "{name}"', "42809")
-    if table.schema_id != sequence.schema_id:
+    if isinstance(table, VirtualTable) or table.schema_id != sequence.schema_id:
         raise QueryError("sequence must be in same schema as table it is linked to", "55000")
     column = column_named(table, names[-1])
     if column is None:

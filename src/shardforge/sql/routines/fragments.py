@@ -79,6 +79,8 @@ class Rows:
     count: int
     later: AsyncIterator[list[Any]] | None = None
     """In place of `rows`, where they are wanted AS_FETCHED and fetching has side effects. It has to be closed."""
+    tag: str = ""
+    """The command tag of a statement that returns no rows."""
 
 
 def _fits(shapes: dict[int, Shape], values: Sequence[Any]) -> bool:
@@ -256,7 +258,8 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     if batches is None or not shown:
         rows = outcome.rows or [] if shown else []
         last = outcome.tag.rsplit(" ", 1)[-1]
-        return Rows(columns, rows, int(last) if last.isdigit() else len(rows))
+        tag = "" if shown and outcome.columns is not None else outcome.tag
+        return Rows(columns, rows, int(last) if last.isdigit() else len(rows), tag=tag)
     if most == AS_FETCHED:
         return Rows(columns, [], 0, batches)
     if only_counted:

@@ -425,9 +425,12 @@ class Reader:
                     name = self.name()
                     self.at += 1
                 value = self.sql(",", ")", keep=True)
-                name = name or next((n for n in cursor.names if n not in given), "")
-                if name not in cursor.names or name in given:
-                    raise QueryError(f'cursor "{self.variables[slot].name}" has no such argument', "42601")
+                name, own = name or next(iter(cursor.names[len(given) :]), ""), self.variables[slot].name
+                if name not in cursor.names:
+                    raise QueryError(f'cursor "{own}" has no such argument', "42601")
+                if name in given:
+                    message = f'value for parameter "{name}" of cursor "{own}" specified more than once'
+                    raise QueryError(message, "42601")
                 given[name] = value
                 if self.accept_sign(")"):
                     break

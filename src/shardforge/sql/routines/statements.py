@@ -334,6 +334,9 @@ async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
     if results is None:
         raise QueryError("cannot use RETURN QUERY in a non-SETOF function", "42804")
     found = await rows_of(frame, statement.source)  # all of them first: a query that fails adds none
+    if found.tag:
+        command = found.tag.rstrip("0123456789 ")
+        raise QueryError(f"{'SELECT INTO' if command == 'SELECT' else command} query does not return tuples", "42601")
     try:
         as_result = _as_result(frame, found.columns)
         for rows in batches_of(found.rows):

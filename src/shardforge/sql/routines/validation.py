@@ -87,6 +87,8 @@ def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> 
     if routine.language == PYTHON:
         check(routine)
         return
+    if routine.result_type == oids.EVENT_TRIGGER and routine.parameters:
+        raise QueryError("event trigger functions cannot have declared arguments", "42P13")
     if routine.result_type == oids.TRIGGER:
         if routine.parameters:
             raise QueryError(
@@ -122,7 +124,7 @@ def check_returns(body: Compiled) -> None:
         place = "function returning set"
     elif is_procedure:
         place = "a procedure"
-    elif body.result == oids.VOID:
+    elif body.result in (oids.VOID, oids.EVENT_TRIGGER):
         place = "function returning void"
     elif body.outputs:
         place = "function with OUT parameters"

@@ -268,6 +268,7 @@ def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Recor
         relowner=table.owner,
         relam=ACCESS_METHODS[index.method],
         relkind="I" if table.partitioning else "i",
+        relfilenode=0 if table.partitioning else index.number if index.number >= FIRST_USER_OID else index.id,
         relispartition=bool(index.parent),
         relhassubclass=bool(table.partitions),
         relpersistence=persistence(table),

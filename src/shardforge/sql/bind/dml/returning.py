@@ -27,7 +27,7 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
     name = node["relname"]
     location = node.get("location", 0)
     variables = scope.shared.env.variables
-    if variables is not None and "schemaname" not in node and variables.relation(name, scope.shared.catalog):
+    if variables is not None and "schemaname" not in node and variables.relation(name):
         raise scope.shared.error(f'relation "{name}" cannot be the target of a modifying statement', "0A000")
     found = lookup_relation(scope, node)  # never a WITH query, even one of that name
     if isinstance(found, Table) and found.query is not None and not node.get("computed"):

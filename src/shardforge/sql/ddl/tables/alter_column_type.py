@@ -83,7 +83,6 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     for column in columns.values():
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
-    check_not_member(ddl, table, new.columns)
     written = {i: column for i, column in columns.items() if not column.kept}
     new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns)))
     if written:  # all keys are made anew
@@ -149,6 +148,7 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
         raise unsupported(f'changing the type of shard_key column "{column.name}"')
     collation = column_collation(ddl, node, type_oid, domain)
     changed = replace(column, type_oid=type_oid, typmod=typmod, domain=domain, collation=collation)
+    check_not_member(ddl, table, (changed,))
     if column.identity and type_oid not in (20, 21, 23):
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if column.virtual:

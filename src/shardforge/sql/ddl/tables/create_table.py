@@ -14,6 +14,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Schema, Sharding, Table
+from shardforge.sql.catalog.operator_classes import refuse_index_method
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.indexes.exclusions import with_exclusion
@@ -114,8 +115,10 @@ async def _parent(ddl: Ddl, node: Node) -> Table | None:
 def _refuse(node: Node) -> None:
     if "accessMethod" in node and "partspec" in node:
         raise QueryError("specifying a table access method is not supported on a partitioned table", "0A000")
-    if node.get("accessMethod", "heap") != "heap":
-        raise QueryError(f'access method "{node["accessMethod"]}" does not exist', "42704")
+    method = node.get("accessMethod", "heap")
+    refuse_index_method(method)
+    if method != "heap":
+        raise QueryError(f'access method "{method}" does not exist', "42704")
     check_tablespace(node.get("tablespacename", DEFAULT_TABLESPACE))
 
 

@@ -16,7 +16,9 @@ from shardforge.sql.catalog.descriptors import (
     Enum,
     RangeType,
     Schema,
+    Table,
     UserType,
+    View,
 )
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
@@ -38,8 +40,15 @@ async def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
     return schema, name
 
 
+def is_taken(ddl: Ddl, schema: Schema, name: str) -> bool:
+    """Whether a new type may not have the name."""
+    if ddl.catalog.user_types.is_array_name(schema.id, name):
+        return isinstance(ddl.catalog.relation_in(schema, name), Table | View)
+    return bool(ddl.catalog.user_type(schema.name, name))
+
+
 def _ensure_free(ddl: Ddl, schema: Schema, name: str) -> None:
-    if ddl.catalog.user_type(schema.name, name):
+    if is_taken(ddl, schema, name):
         raise QueryError(f'type "{name}" already exists', "42710")
 
 
@@ -203,7 +212,7 @@ async def move_type(ddl: Ddl, names: Sequence[str], schema_name: str, kind: type
         return
     if schema.temporary_session or schema.name in SYSTEM_SCHEMAS:
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
-    if ddl.catalog.user_type(schema.name, found.name):
+    if is_taken(ddl, schema, found.name):
         raise QueryError(f'type "{found.name}" already exists in schema "{schema.name}"', "42710")
     refuse_viewed(ddl, found, found.name, f'moving type "{found.name}" to another schema')
     await ddl.revise(found, schema_id=schema.id)

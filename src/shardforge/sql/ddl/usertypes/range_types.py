@@ -17,7 +17,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, split_name, strings
 from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
-from shardforge.sql.ddl.usertypes.common import creation_place
+from shardforge.sql.ddl.usertypes.common import creation_place, is_taken
 from shardforge.sql.stored.chosen_names import NAME_MAX
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
@@ -65,7 +65,7 @@ async def create_range(ddl: Ddl, node: Node) -> str:
             raise unsupported("a multirange type in another schema than its range type")
     else:
         multirange = _multirange_name(name)
-    if multirange == name or ddl.catalog.user_type(schema.name, multirange):
+    if multirange == name or is_taken(ddl, schema, multirange):
         raise QueryError(
             f'type "{multirange}" already exists',
             "42710",

@@ -47,6 +47,8 @@ from shardforge.sql.stored.rules import (
 from shardforge.sql.types.registry import format_type
 
 Relation = Table | View
+_OF_VIEW: Final = "_RETURN"
+"""The rule by which the catalog shows the query of a view."""
 _EVENTS: Final = {"CMD_INSERT": INSERT, "CMD_UPDATE": UPDATE, "CMD_DELETE": DELETE}
 _SIDES: Final = {INSERT: ("new",), UPDATE: ("old", "new"), DELETE: ("old",)}
 _NULL: Final[Node] = {"A_Const": {"isnull": True}}
@@ -78,6 +80,8 @@ async def create_rule(ddl: Ddl, node: Node) -> str:
         raise unsupported("a rule ON SELECT", hint="Use CREATE VIEW.")
     relation = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     name, instead = checked_name(node["rulename"]), bool(node.get("instead"))
+    if name == _OF_VIEW:
+        raise QueryError(f'non-view rule for "{relation.name}" must not be named "{name}"', "42P17")
     old = next((rule for rule in relation.rules if rule.name == name), None)
     if old is not None and not node.get("replace"):
         raise QueryError(f'rule "{name}" for relation "{relation.name}" already exists', "42710")
@@ -296,8 +300,13 @@ def _as_rows(node: Any, side: str, relation: Relation) -> Any:
     return {key: _as_rows(value, side, relation) for key, value in node.items()}
 
 
+def _refuse_in_with(side: str, _column: str) -> Node:
+    raise QueryError(f"cannot refer to {side.upper()} within WITH query", "0A000")
+
+
 def _learned(ddl: Ddl, relation: Relation, event: str, node: Node) -> _Learned:
     """Bind a condition or an action. Raises what is wrong with it."""
+    replaced(next(iter(node.values())).get("withClause"), relation, _refuse_in_with, _SIDES[event])
     tree = replaced(node, relation, of_rows, _SIDES[event])
     named = {name for first, name in _references(tree, of_whole_rows=True) if first == ROWS}
     columns = [
@@ -417,6 +426,9 @@ async def drop_rule(ddl: Ddl, node: Node) -> str:
         schema, relation = split_name(ddl, names)
         found = ddl.catalog.relation(schema, relation, ddl.search_path)
         what = f'relation "{".".join(names)}"' if found is None else f'rule "{name}" for relation "{relation}"'
+        if isinstance(found, View) and name == _OF_VIEW:
+            message = f"cannot drop rule {name} on view {found.name} because view {found.name} requires it"
+            raise QueryError(message, "2BP01", hint=f"You can drop view {found.name} instead.")
         rules = found.rules if isinstance(found, Table | View) else ()
         if all(rule.name != name for rule in rules):
             if not node.get("missing_ok"):
@@ -439,8 +451,11 @@ async def _change(ddl: Ddl, relation: Relation, old: Rule, new: Rule) -> None:
 async def rename_rule(ddl: Ddl, node: Node, name: str) -> None:
     """ALTER RULE ... RENAME TO."""
     relation = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
+    is_view = isinstance(relation, View)
+    if is_view and node["subname"] == _OF_VIEW:
+        raise QueryError("renaming an ON SELECT rule is not allowed", "42P17")
     old = _named(relation, node["subname"])
-    if any(rule.name == name for rule in relation.rules):
+    if (is_view and name == _OF_VIEW) or any(rule.name == name for rule in relation.rules):
         raise QueryError(f'rule "{name}" for relation "{relation.name}" already exists', "42710")
     await _change(ddl, relation, old, replace(old, name=name))
 

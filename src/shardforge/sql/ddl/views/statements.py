@@ -158,3 +158,6 @@ def _check_replacement(old: View, new: View) -> None:
                 f'cannot change data type of view column "{before.name}" from {was} to {now}',
                 "42P16",
             )
+        if before.collation and before.collation != after.collation:  # older views may lack one that is derived now
+            change = f'from "{before.collation}" to "{after.collation or "default"}"'
+            raise QueryError(f'cannot change collation of view column "{before.name}" {change}', "42P16")

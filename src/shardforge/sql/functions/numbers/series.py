@@ -50,6 +50,8 @@ def _numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]
     current = start
     while current <= stop if step > 0 else current >= stop:
         yield current
+        if current == stop:  # one step more might overflow
+            return
         current = numeric_add(current, step)
 
 

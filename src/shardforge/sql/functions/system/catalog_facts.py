@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from shardforge.encoding.keys import is_shape
 from shardforge.errors import abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
@@ -32,7 +33,7 @@ _OF_INDEX: Final = {
 }
 _OF_COLUMN: Final = {
     "orderable": {"btree"},
-    "distance_orderable": set[str](),
+    "distance_orderable": {"gist", "spgist"},
     "returnable": {"btree", "spgist"},
     "search_array": {"btree"},
     "search_nulls": {"btree", "gist", "spgist", "brin"},
@@ -72,6 +73,8 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     }
     if name in orders:
         return ordered and orders[name]
+    if name == "distance_orderable" and not is_shape(part.type_oid):
+        return False
     found = _OF_COLUMN.get(name)
     return None if found is None else index.method in found
 

@@ -111,6 +111,8 @@ def has_privilege(
     if found is None:
         return None
     if isinstance(found, VirtualTable):
+        if _columns(found, kind, column) is None:
+            return None
         return superuser or (("r", False) in wanted and found.name not in FOR_SUPERUSERS)
     roles = frozenset[int]() if who is None else memberships(known.snapshot, who, inherited=True)
     if isinstance(found, (bool, pgdata.ProcRow)):
@@ -157,9 +159,9 @@ def _has(
     return False
 
 
-def _columns(found: Securable, kind: str, column: str | int | None) -> Iterable[int] | None:
+def _columns(found: Securable | VirtualTable, kind: str, column: str | int | None) -> Iterable[int] | None:
     """The columns whose own rights count as well; None when there is no such column."""
-    if not isinstance(found, (Table, View)) or kind not in ("column", "any_column"):
+    if not isinstance(found, (Table, View, VirtualTable)) or kind not in ("column", "any_column"):
         return ()
     live = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
     if kind == "any_column":

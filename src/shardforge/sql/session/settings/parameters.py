@@ -19,6 +19,7 @@ from shardforge.config.sections import Config, value_of
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.operator_classes import refuse_index_method
 from shardforge.sql.catalog.passwords import ITERATIONS
 from shardforge.sql.catalog.replication.slots import SLOTS_MAX
 from shardforge.sql.catalog.statistics import BLOCK_BYTES
@@ -95,6 +96,11 @@ def _one_of(*options: str) -> Callable[[str], str]:
         raise ValueError
 
     return normalize
+
+
+def _table_method(value: str) -> str:
+    refuse_index_method(value)
+    return _one_of("heap")(value)
 
 
 def _membership_options(value: str) -> str:
@@ -257,7 +263,7 @@ _TABLE = [
     Parameter("createrole_self_grant", "", _membership_options),
     Parameter("DateStyle", "ISO, MDY", lambda value: date_style(value, "ISO, MDY"), reported=True),
     _like_postgresql("deadlock_timeout", "1s"),
-    Parameter("default_table_access_method", "heap", _one_of("heap")),
+    Parameter("default_table_access_method", "heap", _table_method),
     Parameter("default_tablespace", "", _any),
     Parameter("default_text_search_config", "pg_catalog.english", _text_search),
     Parameter("default_toast_compression", "pglz", _one_of("pglz", "lz4")),
