@@ -16,6 +16,7 @@ from shardforge.sql.execute.expressions.core import offset_of
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.partitions import MayHold
+from shardforge.sql.plan.traces import is_noticed
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import Order, comparable
 from shardforge.sql.types.registry import find_type, sort_key
@@ -46,17 +47,9 @@ def may_write(values: Any) -> bool:
     return any(call.volatile == "v" and (call.proc >= FIRST_USER_OID or call.name in _ACTING) for call in calls)
 
 
-_HARMLESS: Final = frozenset(
-    {"random", "gen_random_uuid", "gen_random_bytes", "uuid_generate_v4", "clock_timestamp", "timeofday"}
-    | {"uuidv4", "uuidv7", "random_normal", "array_shuffle", "array_sample"}
-)
-"""Volatile functions whose needless call nobody notices."""
-
-
 def has_effects(values: Any) -> bool:
     """Whether evaluating may leave a trace: a lock, a written row, a number allocated from a sequence."""
-    calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
-    return any(call.volatile == "v" and (call.proc >= FIRST_USER_OID or call.name not in _HARMLESS) for call in calls)
+    return any(map(is_noticed, walk.nodes(values)))
 
 
 _CONSTANT: Final = (

@@ -29,6 +29,18 @@ _SEEN_BY: Final = {
 }
 _SEEN_BY_ROUTINES: Final = {"i": 0, "s": SETTING | ROUTINE, "v": SETTING | NUMBER}
 """By their volatility. The order of volatile ones among themselves is kept in any case."""
+_HARMLESS: Final = frozenset(
+    {"random", "gen_random_uuid", "gen_random_bytes", "uuid_generate_v4", "clock_timestamp", "timeofday"}
+    | {"uuidv4", "uuidv7", "random_normal", "array_shuffle", "array_sample"}
+)
+"""Volatile functions whose needless call nobody notices."""
+
+
+def is_noticed(node: Any) -> bool:
+    """Whether a node is a call that has a side effect of any kind."""
+    if not isinstance(node, tree.Call) or node.volatile != "v":
+        return False
+    return node.proc >= FIRST_USER_OID or node.name not in _HARMLESS
 
 
 def traces_of(value: Any) -> Traces:

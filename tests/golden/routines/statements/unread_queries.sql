@@ -72,6 +72,8 @@ SELECT * FROM heavy, used ORDER BY part
 ---
 SELECT id FROM part WHERE (id, weight) IN (SELECT part, stamp + 3 FROM heavy UNION ALL SELECT 2, NULL)
 ---
+SELECT NULL::int IN (SELECT id FROM part WHERE id > 5), NULL::int NOT IN (SELECT id FROM part), (NULL, 1) NOT IN (SELECT id, id FROM part WHERE id > 5), 1 NOT IN (SELECT id FROM part WHERE id > 5), (1, NULL) = (SELECT id, id FROM part WHERE id > 5)
+---
 CREATE FUNCTION refused(n int) RETURNS int LANGUAGE plpgsql STABLE AS $$ BEGIN RAISE 'refused'; END $$
 ---
 SELECT id FROM (SELECT id, sum(refused(weight)) FROM part GROUP BY id) q ORDER BY id

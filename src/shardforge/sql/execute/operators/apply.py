@@ -137,8 +137,6 @@ class _Subquery:
         if type(found) is not Collected:
             return found
         use_or = self._kind == "any"
-        if not found.rows:
-            return not use_or
         rows: Sequence[Row] = found.rows
         if found.members is not None and self._probe is not None:
             key = self._probe(row, run)
@@ -146,7 +144,7 @@ class _Subquery:
                 if key in found.members:
                     return use_or
                 rows = found.with_nulls
-            elif len(key) == 1:
+            elif len(key) == 1 and rows:
                 return None
             return None if any(_may_equal(key, other) for other in each(rows)) else not use_or
         assert self._test is not None, "ANY and ALL have a test"

@@ -16,8 +16,9 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL
 from shardforge.sql.plan.joins.graph import Graph, Input
-from shardforge.sql.plan.logical import Relation, effects_of
-from shardforge.sql.plan.traces import SETTING, Traces, sees, traces_of
+from shardforge.sql.plan.logical import Relation
+from shardforge.sql.plan.steps import is_single
+from shardforge.sql.plan.traces import SETTING, Traces, is_noticed, sees, traces_of
 
 
 def order_by_effects(context: PlanContext, graph: Graph) -> None:
@@ -29,7 +30,9 @@ def order_by_effects(context: PlanContext, graph: Graph) -> None:
             continue
         traces = traces_of(effects)
         readers = [n for n, other in enumerate(inputs) if n != number and _may_see(other, traces)]
-        follows = number > 0 and all(_has_few_rows(context, earlier) for earlier in inputs[:number])
+        if readers and not traces & SETTING and context.build(item.relation, ALL).rows > 1:
+            readers = []  # it is there for its rows, so costs decide
+        follows = number > 0 and all(_has_one_row(context, earlier) for earlier in inputs[:number])
         if not item.may_lead:
             inputs[number] = replace(inputs[number], waits=True)
         elif follows and not (readers and traces & SETTING):
@@ -40,8 +43,8 @@ def order_by_effects(context: PlanContext, graph: Graph) -> None:
 
 
 def effects_in(context: PlanContext, relation: Relation) -> list[Any]:
-    """The side effects of a relation, with those of the WITH queries that it reads. Each is there once."""
-    found = effects_of(relation)
+    """The calls with side effects in a relation, with those of the WITH queries that it reads. Each is there once."""
+    found = list(filter(is_noticed, walk.nodes(relation)))
     for node in walk.nodes(relation) if context.acting else ():
         if isinstance(node, tree.CteScan):
             found += context.acting.get(node.name, ())
@@ -53,9 +56,12 @@ def _may_see(item: Input, traces: Traces) -> bool:
     return bool(traces) and (sees(item.relation, traces) or walk.has(item.relation, tree.CteScan))
 
 
-def _has_few_rows(context: PlanContext, item: Input) -> bool:
-    """Whether PostgreSQL probably expects one row of it. Of a transition table it knows the number."""
-    return not walk.has(item.relation, tree.Scan) or context.build(item.relation, ALL).rows <= 1
+def _has_one_row(context: PlanContext, item: Input) -> bool:
+    """Whether PostgreSQL probably expects one row of it. Of a transition table it knows the number.
+
+    Estimates are not asked, because a side effect would then come and go with the table's next sample.
+    """
+    return not walk.has(item.relation, tree.Scan) or is_single(context.build(item.relation, ALL))
 
 
 def _put_behind(graph: Graph, later: int, earlier: int) -> None:
