@@ -139,3 +139,13 @@ SELECT fkcols, pktable, pkcols, is_array, is_opt FROM pg_get_catalog_foreign_key
 SELECT proname, proleakproof, proparallel, procost, prorows, prosupport FROM pg_proc WHERE proname IN ('int4eq', 'int4pl', 'nextval', 'pg_backend_pid', 'jsonb_each') ORDER BY 1
 ---
 SELECT oprrest, oprjoin FROM pg_operator WHERE oid = '<(int,int)'::regoperator
+---
+SELECT to_json(indkey), to_jsonb(indclass), array_to_json(indoption), json_build_array(indkey, ''::oidvector), to_jsonb(i) -> 'indcollation', (SELECT json_agg(v) FROM (VALUES (indkey), (indkey)) two (v)) FROM pg_index i WHERE indrelid = 'visits'::regclass
+---
+SELECT json_build_object('1 2'::int2vector, 1)
+---
+SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END
+---
+SELECT pg_get_wal_replay_pause_state()
+---
+SELECT pg_stat_file(pg_current_logfile('jsonlog'))

@@ -15,7 +15,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, implements_aggregate
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.json.build import key_text
+from shardforge.sql.functions.json.build import is_list, key_text
 from shardforge.sql.functions.json.constructors import add_unique_key, member_maker, null_key
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
@@ -42,7 +42,7 @@ class _State:
 def _array(result: int, arg_types: tuple[int, ...], _result_type: int, *, strict: bool) -> AggregateImplementation:
     oid = arg_types[0]
     make = member_maker(oid, result)
-    breaks_lines = result == oids.JSON and (types.is_array(oid) or oid == oids.RECORD or types.is_row_type(oid))
+    breaks_lines = result == oids.JSON and (is_list(oid) or oid == oids.RECORD or types.is_row_type(oid))
 
     def step(state: _State, value: Any) -> _State:
         state.has_rows = True

@@ -88,7 +88,7 @@ def _general_writer(oid: int) -> Writer:
         return lambda _settings, value: hstore.as_json(value)
     if _is_record(oid):
         return _write_record
-    if types.is_array(oid):
+    if is_list(oid):
         write = json_writer(types.type_by_oid(oid).element)
         return lambda settings, value: _write_array(write, settings, value, ",")
     text = plain_text(oid)
@@ -107,6 +107,11 @@ def _number_writer(oid: int) -> Writer:
         return text if text[-1].isdigit() else quote(text)
 
     return write
+
+
+def is_list(oid: int) -> bool:
+    """Whether JSON has the values of a type as arrays. The vectors of the catalog count too."""
+    return types.is_array(oid) or oid in (oids.INT2VECTOR, oids.OIDVECTOR)
 
 
 def _write_array(write: Writer, settings: TypeSettings, value: Array, separator: str) -> str:
@@ -156,7 +161,7 @@ def jsonb_builder(oid: int) -> Builder:
         return lambda _settings, value: hstore.as_jsonb(value).value
     if _is_record(oid):
         return _build_record
-    if types.is_array(oid):
+    if is_list(oid):
         return _array_builder(jsonb_builder(types.type_by_oid(oid).element))
     return plain_text(oid)
 
@@ -243,7 +248,7 @@ def key_text(settings: TypeSettings, oid: int, value: Any) -> str:
     """An object key's text; only scalars can be keys."""
     if oid in _TEXTS:
         return str(value)
-    if oid in _NOT_KEYS or _is_record(oid) or types.is_array(oid):
+    if oid in _NOT_KEYS or _is_record(oid) or is_list(oid):
         raise QueryError("key value must be scalar, not array, composite, or json", "22023")
     if oid == oids.BOOL:
         return "true" if value else "false"

@@ -52,6 +52,21 @@ def control_system(context: EvalContext) -> Record:
 implements("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn")(lambda: None)  # no node replays another server's log
 
 
+@implements("pg_is_wal_replay_paused", context=True)
+def is_replay_paused(context: EvalContext) -> bool:
+    """False, because nobody can stop a replica from applying its log. Raises: 55000 outside stale reads."""
+    if not context.session.instance.is_stale:
+        hint = "Recovery control functions can only be executed during recovery."
+        raise QueryError("recovery is not in progress", "55000", hint=hint)
+    return False
+
+
+@implements("pg_get_wal_replay_pause_state", context=True)
+def replay_pause_state(context: EvalContext) -> str:
+    """The same in words."""
+    return "paused" if is_replay_paused(context) else "not paused"
+
+
 def _lsn(number: Decimal, verb: str) -> int:
     """Raises: 0A000 for NaN, 22023."""
     if number.is_nan():

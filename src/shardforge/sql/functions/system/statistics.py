@@ -6,9 +6,9 @@ Source: PostgreSQL 15, src/backend/utils/adt/{pgstatfuncs,genfile}.c.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
-from shardforge.errors import QueryError, abridged
+from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler.yielding import each, wait_here
 from shardforge.sql.catalog.guarded_functions import check_call
 from shardforge.sql.catalog.relations import ListedFile
@@ -153,3 +153,10 @@ def archive_status(context: EvalContext) -> list[tuple[str, int, int]]:
 def current_logfile(context: EvalContext, destination: str | None = None) -> None:
     """NULL, as in PostgreSQL without `logging_collector`: SQL cannot read a node's log."""
     check_call("pg_current_logfile", context.session.access)
+
+
+@implements("pg_stat_file", "pg_stat_file_1arg", context=True)
+def stat_file(context: EvalContext, path: str, missing_ok: bool = False) -> NoReturn:
+    """Raises: 42501, 0A000. Only a call is refused, because pgAdmin passes it the NULL of pg_current_logfile."""
+    check_call("pg_stat_file", context.session.access)
+    raise unsupported("access to a node's files")
