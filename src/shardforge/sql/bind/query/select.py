@@ -319,9 +319,7 @@ def finish(select: Select) -> Query:
         regrouping = _regroup(select)
         scope.has_srf = scope.has_srf and any(has_set(t.expression) for t in select.targets)
     relation: Relation = ONE_ROW if select.source is None else select.source.build()
-    if select.grouped and not (
-        select.keys.expressions or scope.aggregates
-    ):  # its one group needs no rows
+    if select.grouped and not (select.keys.expressions or scope.aggregates):  # its one group needs no rows
         relation = Filter(relation, Const(False, oids.BOOL))
     elif select.where is not None:
         relation = Filter(relation, select.where)
