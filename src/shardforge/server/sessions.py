@@ -282,7 +282,7 @@ class Sessions:
             raise
 
     def _sessions_of(self, user: str) -> int:
-        return sum(session.user == user for one in self.instances for session in one.sessions.values())
+        return sum(one.user_of(session) == user for one in self.instances for session in one.sessions.values())
 
     def _check_room(self, role: Role) -> None:
         """Raises 53300 at max_connections. A few superusers get in beyond it, so that they can end other sessions."""

@@ -44,7 +44,7 @@ class StatementLog:
         self.telemetry.statement_done(kind, seconds)
         session.worked(int(seconds * 1e6))
         tally = (prepared if prepared.origin is None else prepared.origin).tally
-        if tally is None or tally.dropped or tally.user != settings.user:
+        if tally is None or tally.dropped or tally.user != settings.user_oid:
             tally = self._tally(session, prepared)
         tally.count(seconds, tag)
         if self.record_span is not None:
@@ -58,7 +58,7 @@ class StatementLog:
     def _tally(self, session: Session, prepared: Prepared) -> Tally:
         settings, counted = session.settings, _executed(session, prepared)
         query_id, text = counted_as(counted.text, planned=counted.executable is not None)
-        identity = Identity(settings.user, session.database, query_id)
+        identity = Identity(settings.user_oid, session.database, query_id)
         tally = self.telemetry.statements.tally(identity, text, settings.search_path)
         planned = counted.origin or counted
         if planned.miss:

@@ -14,7 +14,7 @@ _KEPT_SHARE: Final = 0.95
 
 
 class Tally:
-    """The running count of one statement."""
+    """The running count of one statement. Its identity has the oid of the role, because a name may pass to another."""
 
     def __init__(self, identity: Identity, text: str, search_path: str) -> None:
         self.identity = identity

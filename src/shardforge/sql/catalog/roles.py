@@ -17,6 +17,8 @@ from shardforge.sql.catalog.grants import Membership
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
+DROPPED_ROLE: Final = "a role that was dropped while a session still used it, with the OID "
+"""With its oid, this names such a role inside the session. It is too long to be the name of another."""
 READ_ALL_DATA: Final = 6181
 WRITE_ALL_DATA: Final = 6182
 DATABASE_OWNER: Final = 6171

@@ -254,6 +254,10 @@ class CatalogStore:
         """The name of a database for a session that may run in any: users may have dropped the first ones."""
         return min(self.databases(), key=lambda one: (one.template, one.closed, one.id)).name
 
+    def of_roles(self) -> CatalogSnapshot:
+        """A committed snapshot in which to look for roles. All databases have the same."""
+        return next(iter(self._current.values()))
+
     def role_named(self, name: str) -> Role | None:
         """The role of that name, for a connection's start."""
         for snapshot in self._current.values():

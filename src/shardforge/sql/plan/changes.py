@@ -39,6 +39,13 @@ from shardforge.sql.plan.table_changes import (
 from shardforge.sql.types import oids
 
 
+def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
+    if isinstance(bound, tree.Insert):
+        assignments = (bound.conflict and bound.conflict.assignments) or ()
+        return frozenset(bound.targets).union(attnum for attnum, _ in assignments)
+    return frozenset(attnum for attnum, _ in (bound.assignments if isinstance(bound, tree.Update) else ()))
+
+
 class ChangePlanner:
     """Makes `TableChange`s for one statement; each table that a foreign key's actions may reach is bound once."""
 
@@ -71,7 +78,7 @@ class ChangePlanner:
             domains=self._domains(table, bound.row),
             within=self._within(table),
             partitions=self._partitions(table),
-            secured=not isinstance(bound, tree.Delete) and bool(bound.tests),
+            given=_given(bound),
             published_in=self._published_in(table),
         )
         if not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None):

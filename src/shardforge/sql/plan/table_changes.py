@@ -90,8 +90,8 @@ class TableChange:
     within: tuple[Membership, ...] = ()
     """Of a partition, at each level."""
     partitions: Partitions | None = None
-    secured: bool = False
-    """Whether policies hide some rows from who changes them."""
+    given: frozenset[int] = frozenset()
+    """The columns that the statement gives values. An error may show these to a role that cannot read them."""
     refusals: Mapping[str, Refusal] = field(default_factory=dict)
     """The actions that the table's subscribers could not follow."""
     published_in: int | None = None

@@ -17,6 +17,7 @@ from shardforge.scheduler.waiting import cancel_all
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.replication.positions import Attempts, Receiving
 from shardforge.sql.catalog.replication.slots import SlotState
+from shardforge.sql.catalog.roles import DROPPED_ROLE
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.functions.host import Decoding, Slots
@@ -185,10 +186,15 @@ class Instance:
         if self.workers is not None:
             self.workers.close()
 
+    def user_of(self, session: Process) -> str:
+        """The present name of the role that has logged in; "" if it was dropped."""
+        role = session.settings.login(self.catalog.of_roles())
+        return "" if role.name.startswith(DROPPED_ROLE) else role.name
+
     def add(self, session: Process) -> None:
         """A session begins, with what its database reports of itself."""
         catalog = self.catalog.current(session.database)
-        session.settings.identities.role(catalog, session.user)  # whatever the role is called later
+        session.settings.follow_roles(catalog)
         database = catalog.database_named(session.database)
         if database is not None:
             session.settings.force("lc_ctype", database.ctype)

@@ -68,6 +68,7 @@ class Process:
     ) -> None:
         self.process_id = process_id
         self.user, self.database = user, database
+        """The names that the client gave. `Instance.user_of` has the role's present one."""
         self.secret, self.origin = secret, origin
         self.settings = settings
         self.counts = counts

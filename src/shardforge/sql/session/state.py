@@ -15,6 +15,7 @@ from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.constraints.details import Viewer
 from shardforge.sql.execute.context import Account
 from shardforge.sql.execute.host import ExecHost
 from shardforge.sql.execute.reshaping import ReshapedError
@@ -92,7 +93,7 @@ class SessionState(Process):
         """Its stale reads, if its instance is for those."""
         self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
-        self._gaps = GapNotices(instance, settings, self._current_catalog, self.notice)
+        self._gaps = GapNotices(instance, self._viewer, self._current_catalog, self.notice)
         settings.report_version(instance.catalog.current(database).database.postgresql_version)
         settings.catalog_now = self.catalog_functions
         settings.follows = instance.is_stale and not instance.standby
@@ -139,6 +140,8 @@ class SessionState(Process):
         catalog, known = self.catalog, self._known_names
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
             self.settings.report_version(catalog.database.postgresql_version)
+            is_past = self.stale is not None and self.stale.schema is not None
+            self.settings.follow_roles(self.instance.catalog.of_roles() if is_past else catalog)
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 
@@ -187,6 +190,9 @@ class SessionState(Process):
         if again.shape != prepared.shape:
             raise ReshapedError(prepared, again)
         return again
+
+    def _viewer(self) -> Viewer:
+        return Viewer(self.access, (self._context or self.context()).eval)
 
     def _current_catalog(self) -> CatalogSnapshot:
         return self.catalog

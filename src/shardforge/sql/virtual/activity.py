@@ -41,7 +41,7 @@ def pg_stat_activity(ctx: VirtualContext) -> Iterator[Record]:
             "datname": a.database,
             "pid": a.pid,
             "usesysid": None if role is None else role.id,
-            "usename": a.user,
+            "usename": a.user or None,
             "application_name": a.application_name,
             "client_addr": client_address(a.client_addr),
             "client_port": a.client_port,

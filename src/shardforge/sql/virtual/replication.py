@@ -117,7 +117,7 @@ def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
         if (one := senders.get(session.pid)) is None:
             continue
         role = ctx.snapshot.role_named(session.user)
-        known = {"pid": session.pid, "usesysid": role and role.id, "usename": session.user}
+        known = {"pid": session.pid, "usesysid": role and role.id, "usename": session.user or None}
         known["application_name"] = session.application_name
         if session.state is None:  # the user may not watch it
             yield known

@@ -20,6 +20,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
+from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -28,13 +29,13 @@ from shardforge.sql.ddl.backfill.by_workers import copy_by_files
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.execute.constraints.details import Viewer, about_key, current_viewer
 from shardforge.sql.execute.constraints.key_types import KeyTypes
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.stored.expressions import bind_stored, columns_of
-from shardforge.sql.types.registry import output_function
 from shardforge.txn.coordinator import Transaction
 
 ROWS_A_TURN: Final = 100
@@ -135,26 +136,20 @@ def evaluator(ddl: Ddl, table: Table, expression: tree.Expression) -> Evaluate:
 
 def duplicate(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> QueryError:
     """The error for two rows with the same unique key."""
-    by_id = {c.id: c.name for c in table.columns}
-    names = ", ".join(by_id.get(part.column_id) or str(part.expression) for part in index.columns)
+    key = index_builder(ddl, table).index_key(table, index, values)
     return QueryError(
         f'could not create unique index "{index.name}"',
         "23505",
-        detail=f"Key ({names})=({shown_values(ddl, table, index, values)}) is duplicated.",
+        detail=f"Key {key} is duplicated." if key else "Duplicate keys exist.",
         schema=schema_of(ddl, table).name,
         table=table.name,
         constraint=index.name,
     )
 
 
-def shown_values(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> str:
-    """Key values as messages show them."""
-    types = {c.id: c.type_oid for c in table.columns}
-    texts = []
-    for part, value in zip(index.columns, values, strict=True):
-        oid = types.get(part.column_id, part.type_oid)
-        texts.append("null" if value is None else output_function(oid, ddl.ctx.settings)(value))
-    return ", ".join(texts)
+def index_builder(ddl: Ddl, table: Table) -> Viewer:
+    """The viewer of an index build's errors. An index is built as the table's owner."""
+    return Viewer(access_of(ddl.catalog, ddl.catalog.role_by_id(table.owner)), ddl.ctx.execution.eval)
 
 
 def entries_of(table: Table, index: Index) -> codec.Dropped:
@@ -337,17 +332,11 @@ async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Ta
 
 
 def _dangling(ddl: Ddl, table: Table, key: ForeignKey, target: Table, values: Sequence[Any] | None) -> QueryError:
-    by_id = {c.id: c for c in table.columns}
-    columns = [by_id[column_id] for column_id in key.columns]
     if values is None:
         detail = "MATCH FULL does not allow mixing of null and nonnull key values."
     else:
-        texts = [
-            output_function(column.type_oid, ddl.ctx.settings)(value)
-            for column, value in zip(columns, values, strict=True)
-        ]
-        names = ", ".join(column.name for column in columns)
-        detail = f'Key ({names})=({", ".join(texts)}) is not present in table "{target.name}".'
+        shown = current_viewer(ddl.ctx.execution.eval).key(table, key.columns, values)
+        detail = about_key(shown, f'is not present in table "{target.name}"')
     return QueryError(
         f'insert or update on table "{table.name}" violates foreign key constraint "{key.name}"',
         "23503",

@@ -19,7 +19,7 @@ from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import build_index, index_writer, scan_rows
+from shardforge.sql.ddl.backfill.by_rows import build_index, index_builder, index_writer, scan_rows
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.create_index import check_kept, check_method, included, index_part
 from shardforge.sql.ddl.names import schema_of
@@ -28,7 +28,8 @@ from shardforge.sql.ddl.tables.definition import ExclusionDefinition
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed
-from shardforge.sql.execute.constraints.exclusions import Comparison, conflict_detail
+from shardforge.sql.execute.constraints.details import conflict_detail
+from shardforge.sql.execute.constraints.exclusions import Comparison
 from shardforge.sql.pgdata import OperatorRow, operator_by_oid
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
@@ -153,7 +154,7 @@ async def _compare_rows(ddl: Ddl, table: Table, index: Index) -> None:
                 raise QueryError(
                     f'could not create exclusion constraint "{index.name}"',
                     "23P01",
-                    detail=conflict_detail(table, index, one, other, ddl.ctx.settings, "conflicts with key"),
+                    detail=conflict_detail(index_builder(ddl, table), table, index, one, other, is_build=True),
                     schema=schema_of(ddl, table).name,
                     table=table.name,
                     constraint=index.name,

@@ -1,6 +1,6 @@
 """NOT NULL, CHECK and UNIQUE, with PostgreSQL's messages and error fields.
 
-Source: PostgreSQL 15, ExecConstraints and ExecBuildSlotValueDescription (execMain.c), _bt_check_unique (nbtinsert.c).
+Source: PostgreSQL 15, ExecConstraints (execMain.c), _bt_check_unique (nbtinsert.c).
 """
 
 from __future__ import annotations
@@ -10,44 +10,13 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.descriptors import Column, Index
 from shardforge.sql.catalog.keyspace import column_of
+from shardforge.sql.execute.constraints.details import current_viewer
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.plan.table_changes import TableChange
-from shardforge.sql.types.registry import output_function
-
-SHOWN_CHARACTERS = 64
-
-
-def shown_row(table: Table, attnums: Sequence[int], row: Row, settings: Any) -> str:
-    """A row as error details show it: long values are cut."""
-    parts = []
-    columns = {column.id: column for column in table.columns}
-    for attnum, value in zip(attnums, row, strict=True):
-        column = columns.get(attnum)
-        if column is None or column.dropped or column.hidden:
-            continue
-        absent = "virtual" if column.virtual else "null"
-        text = absent if value is None else output_function(column.type_oid, settings)(value)
-        parts.append(text if len(text) <= SHOWN_CHARACTERS else text[:SHOWN_CHARACTERS] + "...")
-    return f"Failing row contains ({', '.join(parts)})."
-
-
-def shown_key(table: Table, attnums: Sequence[int], values: Sequence[Any], settings: Any) -> str:
-    """`(a, b)=(1, 2)`."""
-    columns = [column_of(table, attnum) for attnum in attnums]
-    names = ", ".join(column.name for column in columns)
-    return f"({names})=({_shown_values([c.type_oid for c in columns], values, settings)})"
-
-
-def _shown_values(types: Sequence[int], values: Sequence[Any], settings: Any) -> str:
-    return ", ".join(
-        "null" if value is None else output_function(oid, settings)(value)
-        for oid, value in zip(types, values, strict=True)
-    )
 
 
 def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: Row, ctx: Any) -> QueryError:
@@ -55,20 +24,13 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
     table = change.table
     if index.primary:
         values: Sequence[Any] = [row[writer.position[p.column_id]] for p in index.columns]
-        types = [column_of(table, p.column_id).type_oid for p in index.columns]
     else:
-        found = next(w for w in writer.indexes if w.index.id == index.id)
-        values, types = found.values(row, ctx), found.types
-    context: EvalContext = ctx.eval
-    names = ", ".join(
-        column_of(table, part.column_id).name if part.column_id else context.catalog.visible(part.expression or "")
-        for part in index.columns
-    )
-    shown = _shown_values(types, values, context.settings)
+        values = next(w for w in writer.indexes if w.index.id == index.id).values(row, ctx)
+    key = current_viewer(ctx.eval).index_key(table, index, values)
     return QueryError(
         f'duplicate key value violates unique constraint "{index.name}"',
         "23505",
-        detail="" if change.secured else f"Key ({names})=({shown}) already exists.",
+        detail=f"Key {key} already exists." if key else "",
         schema=change.schema,
         table=table.name,
         constraint=index.name,
@@ -166,11 +128,11 @@ class RowRules:
             )
 
     def shown(self, row: Row, ctx: Any) -> str:
-        """The DETAIL about a row that is refused. Who may not see all rows is told nothing of it."""
+        """The DETAIL about a row that is refused."""
         if self.shown_above is not None:
             return self.shown_above(row, ctx)
         change = self._change
-        return "" if change.secured else shown_row(change.table, self._writer.attnums, row, ctx.eval.settings)
+        return current_viewer(ctx.eval).failing_row(change.table, self._writer.attnums, row, change.given)
 
     def _null(self, column: Column, row: Row, ctx: Any) -> QueryError:
         table = self._change.table

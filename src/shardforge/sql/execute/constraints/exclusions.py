@@ -24,15 +24,15 @@ from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.hashtables import key_set, table_for
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Limit, column_of, equal_places, guard_of
+from shardforge.sql.catalog.keyspace import IndexSpace, Limit, equal_places, guard_of
+from shardforge.sql.execute.constraints.details import conflict_detail, current_viewer
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
-from shardforge.sql.types.registry import output_function, sort_key
+from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Range
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -45,18 +45,6 @@ MANY: Final = 32
 """This many new rows of a group are compared in one scan."""
 OTHERS_EACH: Final = 100
 """While there are no more entries than this for each of them."""
-
-
-def conflict_detail(table: Table, index: Index, new: Values, old: Values, settings: Any, words: str) -> str:
-    """The DETAIL of 23P01."""
-    names = ", ".join(
-        column_of(table, part.column_id).name if part.column_id else (part.expression or "") for part in index.columns
-    )
-    shown = [
-        ", ".join(output_function(part.type_oid, settings)(v) for part, v in zip(index.columns, values, strict=True))
-        for values in (new, old)
-    ]
-    return f"Key ({names})=({shown[0]}) {words} ({names})=({shown[1]})."
 
 
 class Comparison:
@@ -269,7 +257,7 @@ class Exclusion:
         return QueryError(
             f'conflicting key value violates exclusion constraint "{index.name}"',
             "23P01",
-            detail=conflict_detail(table, index, values, other, run.eval.settings, "conflicts with existing key"),
+            detail=conflict_detail(current_viewer(run.eval), table, index, values, other, is_build=False),
             schema=self._change.schema,
             table=table.name,
             constraint=index.name,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts
-from shardforge.sql.execute.constraints.basic import shown_key
+from shardforge.sql.execute.constraints.details import about_key, current_viewer
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.constraints.work_queue import Task
@@ -226,8 +226,8 @@ class _Reference:
         table = self._change.table
         detail = "MATCH FULL does not allow mixing of null and nonnull key values."
         if None not in values:
-            shown = shown_key(table, self.key.columns, values, run.eval.settings)
-            detail = f'Key {shown} is not present in table "{self._target.name}".'
+            shown = current_viewer(run.eval).key(table, self.key.columns, values)
+            detail = about_key(shown, f'is not present in table "{self._target.name}"')
         raise QueryError(
             f'insert or update on table "{table.name}" violates foreign key constraint "{self.key.name}"',
             "23503",

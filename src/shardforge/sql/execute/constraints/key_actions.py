@@ -18,7 +18,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
-from shardforge.sql.execute.constraints.basic import shown_key
+from shardforge.sql.execute.constraints.details import about_key, current_viewer
 from shardforge.sql.execute.constraints.foreign_keys import redefined
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
@@ -147,12 +147,12 @@ class Incoming:
 
     def _still_referenced(self, values: Values, run: Run) -> QueryError:
         parent, child = self._change.table, self.child
-        shown = shown_key(parent, self.key.target_columns, values, run.eval.settings)
+        shown = current_viewer(run.eval).key(parent, self.key.target_columns, values)
         return QueryError(
             f'update or delete on table "{parent.name}" violates foreign key constraint "{self.key.name}"'
             f' on table "{child.table.name}"',
             "23503",
-            detail=f'Key {shown} is still referenced from table "{child.table.name}".',
+            detail=about_key(shown, f'is still referenced from table "{child.table.name}"'),
             schema=child.change.schema,
             table=child.table.name,
             constraint=self.key.name,

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.constraints.basic import shown_row
+from shardforge.sql.execute.constraints.details import current_viewer
 from shardforge.sql.execute.constraints.row_security import tests_of
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.insert import DefaultMarkers
@@ -31,7 +31,7 @@ class ThroughTriggers(Change):
     def __init__(self, node: nodes.Modification, operation: str, compiler: Compiler) -> None:
         super().__init__(node.columns)
         self.operation = operation
-        self._table = node.change.table
+        self._table, self._given = node.change.table, node.change.given
         self._source = compiler.compile(node.source)
         self._position = stored_positions(self._table)
         found = triggers_of(self._table, node.change.schema, self._position)
@@ -88,7 +88,7 @@ class ThroughTriggers(Change):
         return len(combined), await self._returning.rows(combined, run)
 
     def _shown(self, row: Row, run: Run) -> str:
-        return shown_row(self._table, tuple(self._position), row, run.eval.settings)
+        return current_viewer(run.eval).failing_row(self._table, tuple(self._position), row, self._given)
 
 
 class InsertThroughTriggers(ThroughTriggers):

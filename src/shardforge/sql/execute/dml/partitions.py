@@ -21,13 +21,13 @@ from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.constraints.basic import PartitionRules
+from shardforge.sql.execute.constraints.details import current_viewer
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.table_changes import TableChange
-from shardforge.sql.types.registry import output_function
 
 
 def target_of(change: TableChange) -> Target:
@@ -141,19 +141,11 @@ class _Level:
 
     def _no_partition(self, values: Sequence[Any], ctx: Any) -> QueryError:
         table = self._change.table
-        assert table.partitioning is not None, "every row of an inheritance tree has its table"
-        parts, names = table.partitioning.columns, {column.id: column.name for column in table.columns}
-        key = ", ".join(part.expression or names[part.column_id] for part in parts)
-        shown = ", ".join(
-            "null" if value is None else output_function(part.type_oid, ctx.eval.settings)(value)
-            for part, value in zip(parts, values, strict=True)
-        )
+        key = current_viewer(ctx.eval).partition_key(table, values)
         return QueryError(
             f'no partition of relation "{table.name}" found for row',
             "23514",
-            detail=""
-            if self._named.change.secured
-            else f"Partition key of the failing row contains ({key}) = ({shown}).",
+            detail=f"Partition key of the failing row contains {key}." if key else "",
             schema=self._change.schema,
             table=table.name,
         )

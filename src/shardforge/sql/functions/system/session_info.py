@@ -11,6 +11,7 @@ from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.guarded_functions import check_call
+from shardforge.sql.catalog.roles import DROPPED_ROLE
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
@@ -100,8 +101,15 @@ def version(context: EvalContext) -> str:
 
 # ---------------------------------------------------------------- who and where
 
-_fact("current_user", lambda context: context.settings.user)
-_fact("session_user", lambda context: context.settings.session_user)
+
+def _living(role: str) -> str:
+    if role.startswith(DROPPED_ROLE):
+        raise QueryError(f"invalid role OID: {role.removeprefix(DROPPED_ROLE)}", "42704")
+    return role
+
+
+_fact("current_user", lambda context: _living(context.settings.user))
+_fact("session_user", lambda context: _living(context.settings.session_user))
 _fact("current_database", lambda context: context.session.database)
 _fact("pg_backend_pid", lambda context: context.session.process_id)
 _fact("system_user", lambda context: context.session.origin.system_user)

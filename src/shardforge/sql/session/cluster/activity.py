@@ -56,13 +56,13 @@ def _number(session: Process) -> int:
     return session.number if session.numbered_us == began else transaction_number(began, session.process_id)
 
 
-def _activity(session: Process, txn: int | None, characters_max: int | None) -> Activity:
+def _activity(session: Process, user: str, txn: int | None, characters_max: int | None) -> Activity:
     is_open = session.in_block or session.open_transaction is not None or txn is not None
     is_active, cipher = session.state == "active", session.origin.cipher
     return Activity(
         pid=session.process_id,
         database=session.database,
-        user=session.user,
+        user=user,
         application_name=session.settings.show("application_name"),
         client_addr=session.origin.host or None,
         client_port=session.origin.port or None,
@@ -84,13 +84,14 @@ async def _doing(instance: Instance, asker: int) -> Doing:
     sessions: list[tuple[Activity, int | None]] = []
     for pid, one in each(list(instance.node_sessions().items())):
         txn = instance.transaction_of(pid)
-        sessions.append((_activity(one, txn, limit), txn))
+        sessions.append((_activity(one, instance.user_of(one), txn, limit), txn))
     return Doing(sessions, {wait.txn: wait.kind for wait in instance.advisory.waits.numbered.values()})
 
 
 async def _progressing(instance: Instance, _: None) -> Progressing:
     sessions = instance.sessions
-    found = [(pid, sessions[pid].user, one) for pid, one in instance.catalog.progress.items() if pid in sessions]
+    running = instance.catalog.progress.items()
+    found = [(pid, instance.user_of(sessions[pid]), one) for pid, one in running if pid in sessions]
     if instance.vectors is not None:
         found += [(0, "", one) for one in instance.vectors.progress()]  # no session builds them
     return Progressing(

@@ -100,13 +100,13 @@ class Backends:
 
 async def _identity(instance: Instance, process_id: int) -> list[tuple[str, int]]:
     session = instance.node_sessions().get(process_id)
-    return [] if session is None else [(session.user, session.statement_us)]
+    return [] if session is None else [(instance.user_of(session), session.statement_us)]
 
 
 async def _interrupt(instance: Instance, order: tuple[int, str, int, bool]) -> bool:
     process_id, user, statement_us, terminate = order
     session = instance.node_sessions().get(process_id)
-    if session is None or session.user != user:
+    if session is None or instance.user_of(session) != user:
         return False
     if not terminate and session.statement_us != statement_us:  # a late message must not cancel a later statement
         return True
@@ -156,7 +156,7 @@ async def _usage(instance: Instance, _: None) -> float:
 
 
 async def _of_role(instance: Instance, user: str) -> int:
-    return sum(session.user == user for session in instance.sessions.values())
+    return sum(instance.user_of(session) == user for session in instance.sessions.values())
 
 
 async def _of_database(instance: Instance, question: tuple[str, int, float]) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from shardforge.rpc.calls import NOTHING
@@ -11,6 +11,7 @@ from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.statement_metrics import Counted, Identity, StatementMetrics, summed
+from shardforge.telemetry.statement_tallies import Tally
 
 
 class Statements:
@@ -43,26 +44,29 @@ def _hidden(one: StatementMetrics) -> StatementMetrics:
     return one._replace(identity=one.identity._replace(query_id=0), text="<insufficient privilege>", search_path="")
 
 
+def _tallies(instance: Instance) -> Iterator[tuple[Identity, Tally]]:
+    """The process's tallies, each with the present name of its role. Those of dropped roles have none."""
+    names = {str(role.id): role.name for role in instance.catalog.of_roles().roles()}
+    for tally in each(list(instance.telemetry.statements.tallies.values())):
+        yield tally.identity._replace(user=names.get(tally.user, "")), tally
+
+
 async def _counted(instance: Instance, _: None) -> Counted:
     table = instance.telemetry.statements
-    statements = [tally.metrics() for tally in each(list(table.tallies.values())) if tally.calls]
+    statements = [tally.metrics()._replace(identity=identity) for identity, tally in _tallies(instance) if tally.calls]
     return Counted(statements, table.evictions, table.reset_us or instance.started_us)
 
 
 async def _misses(instance: Instance, _: None) -> list[tuple[Identity, dict[str, int]]]:
-    tallies = list(instance.telemetry.statements.tallies.values())
-    return [(tally.identity, tally.misses) for tally in each(tallies) if tally.misses]
+    return [(identity, tally.misses) for identity, tally in _tallies(instance) if tally.misses]
 
 
 async def _reset(instance: Instance, which: Identity) -> bool:
     table = instance.telemetry.statements
-    table.drop(
-        [
-            tally
-            for tally in table.tallies.values()
-            if all(not wanted or wanted == part for wanted, part in zip(which, tally.identity, strict=True))
-        ]
-    )
+    for identity, tally in _tallies(instance):
+        agrees = all(not wanted or wanted == part for wanted, part in zip(which, identity, strict=True))
+        if agrees and not tally.dropped:
+            table.drop([tally])
     if not any(which):
         table.evictions, table.reset_us = 0, instance.clock.wall_us()
     return True

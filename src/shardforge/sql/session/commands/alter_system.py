@@ -95,8 +95,9 @@ def _is_only_shown(name: str) -> bool:
 def _check_way_back(session: SessionState, security: SecurityConfig) -> None:
     """Raises: 55000 if the session's own login would fail under these rules."""
     origin, catalog = session.origin, session.instance.catalog
-    login = Login(origin.host, origin.tls, session.user, catalog.groups_of(session.user), session.database)
-    rule, role = rule_for(security.rules_in_force, login), catalog.role_named(session.user)
+    user = session.instance.user_of(session)
+    login = Login(origin.host, origin.tls, user, catalog.groups_of(user), session.database)
+    rule, role = rule_for(security.rules_in_force, login), catalog.role_named(user)
     if rule is None or rule.method == REJECT:
         why = "no rule would let it in"
     elif rule.method == PASSWORD and (role is None or role.verifier is None):

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from shardforge.encoding.keys import without_values
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import table_finder
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute.constraints.basic import shown_key
+from shardforge.sql.execute.constraints.details import Viewer
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.settings.values import Settings
 from shardforge.storage.past_damage import Gap, Row
 from shardforge.txn.transaction import Transaction
 
@@ -25,13 +25,13 @@ class GapNotices:
     def __init__(
         self,
         instance: Instance,
-        settings: Settings,
+        viewer: Callable[[], Viewer],
         catalog: Callable[[], CatalogSnapshot],
         notice: Callable[..., None],
     ) -> None:
-        """`catalog` gives the session's present catalog, and `notice` queues a notice for its client."""
+        """`viewer` and `catalog` give the session's user and catalog, and `notice` queues a notice for its client."""
         self._instance = instance
-        self._settings = settings
+        self._viewer = viewer
         self._catalog = catalog
         self._notice = notice
         self._has_warned_of_losses = False
@@ -48,9 +48,8 @@ class GapNotices:
         number = table_finder(self._catalog().tables())(gap.start)
         table = next((table for table in self._catalog().tables() if table.id == number), None)
         if table is None:
-            self._notice(
-                "WARNING", "XX001", "some index entries could not be read", detail=f"From key {gap.start.hex()}."
-            )
+            start = gap.start if self._viewer().access is None else without_values(gap.start)
+            self._notice("WARNING", "XX001", "some index entries could not be read", detail=f"From key {start.hex()}.")
             return
         limits = [
             f"{word} {self._key_text(table, row)}"
@@ -93,4 +92,4 @@ class GapNotices:
         positions = stored_positions(table)
         values = row_codec(table).decode(row[1])
         key = [part.column_id for part in table.indexes[0].columns]
-        return shown_key(table, key, [values[positions[attnum]] for attnum in key], self._settings)
+        return self._viewer().key(table, key, [values[positions[attnum]] for attnum in key]) or "a hidden key"

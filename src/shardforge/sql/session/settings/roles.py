@@ -6,58 +6,62 @@
     definer                 the owner of the SECURITY DEFINER function that runs, if one does
 
 The last of these that is there is `current_user`, whose rights count.
+A session holds its roles by their oids, so it follows a new name, and never becomes another role of the old one.
 Source: PostgreSQL 15, src/backend/commands/variable.c (check_role, check_session_authorization).
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.roles import may_become
+from shardforge.sql.catalog.roles import DROPPED_ROLE, may_become
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 ROLE: Final = "role"
 SESSION: Final = "session_authorization"
 IDENTITY: Final = (ROLE, SESSION)
 NO_ROLE: Final = "none"
+ROLE_OID: Final = "\0role"
+SESSION_OID: Final = "\0session_authorization"
+OIDS: Final = {ROLE: ROLE_OID, SESSION: SESSION_OID}
+"""The oids are kept among the settings, so that they are undone with the names. No client can write such a key.
+
+A value is empty until the role has been looked up.
+"""
 
 
-class Identities:
-    """The roles that a session has named. They stay what they were when one is dropped, and another gets its name."""
+def role_in(catalog: CatalogSnapshot, values: Mapping[str, str], name: str) -> Role:
+    """The role that one of the two settings stands for. One that has gone has no rights, and a name of its own."""
+    oid = values[OIDS[name]]
+    found = catalog.role_by_id(int(oid)) if oid else catalog.role_named(values[name])
+    return found or Role(0, DROPPED_ROLE + oid if oid else values[name], login=False, checked=True)
 
-    def __init__(self) -> None:
-        self._oids: dict[str, int] = {}
 
-    def role(self, catalog: CatalogSnapshot, name: str) -> Role:
-        """The role, without any rights once it has gone."""
-        if name not in self._oids:
-            found = catalog.role_named(name)
-            if found is not None:
-                self._oids[name] = found.id
-        found = catalog.role_by_id(self._oids.get(name, 0))
-        return Role(0, name, login=False, checked=True) if found is None else found
+def role_named(catalog: CatalogSnapshot, name: str, value: str) -> Role | None:
+    """The role that SET names, or None for no role. Raises: 22023."""
+    if name == ROLE and value.lower() == NO_ROLE:
+        return None
+    found = catalog.role_named(value)
+    if found is None:
+        raise QueryError(f'role "{value}" does not exist', "22023")
+    return found
 
-    def changed(
-        self, catalog: CatalogSnapshot, name: str, value: str, *, login: str, session_user: str
-    ) -> dict[str, str]:
-        """The settings that SET of one of the two changes. Raises: 22023 for no such role, 42501."""
-        before = self.role(catalog, login if name == SESSION else session_user)
-        if name == ROLE and value.lower() == NO_ROLE:
-            return {ROLE: NO_ROLE, "is_superuser": _on(before.superuser)}
-        if value not in (login, session_user):
-            self._oids.pop(value, None)  # it may be another role by now
-        wanted = self.role(catalog, value)
-        if not wanted.id:
-            raise QueryError(f'role "{value}" does not exist', "22023")
-        if name == SESSION:
-            if value != login and not before.superuser:
-                raise QueryError("permission denied to set session authorization", "42501")
-            return {SESSION: value, ROLE: NO_ROLE, "is_superuser": _on(wanted.superuser)}
-        if not may_become(catalog, before, wanted):
-            raise QueryError(f'permission denied to set role "{value}"', "42501")
-        return {ROLE: value, "is_superuser": _on(wanted.superuser)}
+
+def becoming(catalog: CatalogSnapshot, name: str, wanted: Role | None, before: Role) -> dict[str, str]:
+    """The settings that SET of one of the two changes. `before` is the session user, or the login. Raises: 42501."""
+    made = {ROLE: NO_ROLE, ROLE_OID: "", "is_superuser": _on((wanted or before).superuser)}
+    if wanted is None:
+        return made
+    if not wanted.id:
+        raise QueryError("the session's role does not exist any more", "22023")
+    if name == SESSION and wanted.id != before.id and not before.superuser:
+        raise QueryError("permission denied to set session authorization", "42501")
+    if name == ROLE and not may_become(catalog, before, wanted):
+        raise QueryError(f'permission denied to set role "{wanted.name}"', "42501")
+    return made | {name: wanted.name, OIDS[name]: str(wanted.id)}
 
 
 def _on(value: bool) -> str:

@@ -29,7 +29,18 @@ from shardforge.sql.session.settings.parameters import (
     parameter,
     told_as,
 )
-from shardforge.sql.session.settings.roles import IDENTITY, NO_ROLE, ROLE, SESSION, Identities
+from shardforge.sql.session.settings.roles import (
+    IDENTITY,
+    NO_ROLE,
+    OIDS,
+    ROLE,
+    ROLE_OID,
+    SESSION,
+    SESSION_OID,
+    becoming,
+    role_in,
+    role_named,
+)
 from shardforge.txn.coordinator import Isolation
 
 if TYPE_CHECKING:
@@ -54,6 +65,7 @@ class Settings:
     def __init__(self, defaults: Mapping[str, str] | None = None) -> None:
         self._session = {name: p.default for name, p in PARAMETERS.items()}
         self._session.update({name.lower(): value for name, value in (defaults or {}).items()})
+        self._session.update(dict.fromkeys(OIDS.values(), ""))
         self._reset = dict(self._session)
         self._current = dict(self._session)
         self._undo: list[tuple[str, str | None, str | None]] = []
@@ -65,13 +77,14 @@ class Settings:
         """The transaction's start, in microseconds since 2000, which input such as 'today' reads."""
         self.follows = False
         """Whether the session reads on a follower, which can neither write nor read strongly."""
-        self.identities = Identities()
+        self._role_names: dict[str, str] = {}
+        """What the roles are called now, by the values of `OIDS`."""
         self.definer: Role | None = None
         """The owner of the SECURITY DEFINER function, or materialized view, that runs."""
         self.version = 0
         self._defaults_version = -1
         """Grows with every change."""
-        self._postgresql_version: int = DEFAULT_VERSION
+        self.postgresql_version: int = DEFAULT_VERSION
         self.restricted = False
         """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
         self.changed: set[str] = set()
@@ -130,11 +143,13 @@ class Settings:
         self.replica = current["session_replication_role"] == "replica"
         """Whether triggers and foreign keys are those of a replica: most do nothing there."""
         self.search_path = current["search_path"]
-        role, self.session_user = current[ROLE], current[SESSION]
-        self.user = self.session_user if role == NO_ROLE else role
+        self.session_user = self._role_names.get(current[SESSION_OID], current[SESSION])
+        self._acting = SESSION if current[ROLE] == NO_ROLE else ROLE
+        self.user_oid = current[OIDS[self._acting]]
+        self.user = self._role_names.get(self.user_oid, current[self._acting])
         """The role whose rights count."""
         if self.definer is not None:
-            self.user = self.definer.name
+            self.user, self.user_oid = self.definer.name, str(self.definer.id)
         self.binding: tuple[str, ...] = (self.user, *_binding_of(current))
         """The settings that the meaning of a statement's text depends on: part of the key of cached plans."""
         if not self.fast_paths:  # only then, because a routed plan must have the same key in every release
@@ -184,9 +199,9 @@ class Settings:
 
     def all(self) -> list[Setting]:
         """Every parameter, by name. Those of other versions of PostgreSQL can be set and shown, but are not listed."""
-        names = {*self._current, *CONSTANTS}
+        names = {*self._current, *CONSTANTS}.difference(OIDS.values())
         found = [self._described(name) for name in sorted(names if self._reads_all() else names - GUARDED)]
-        return [one for one in found if one.row is None or self._postgresql_version in versions_in(one.row.span)]
+        return [one for one in found if one.row is None or self.postgresql_version in versions_in(one.row.span)]
 
     def _described(self, name: str) -> Setting:
         known, row = PARAMETERS.get(name) or CONSTANTS.get(name), pgdata.settings().get(name)
@@ -234,17 +249,40 @@ class Settings:
     def _is_superuser(self) -> bool:
         return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
 
-    def _become(self, name: str, value: str, *, local: bool) -> None:
-        """SET ROLE and SET SESSION AUTHORIZATION."""
+    def _become(self, name: str, value: str | None, *, local: bool) -> None:
+        """SET ROLE and SET SESSION AUTHORIZATION. None is what the session began with."""
         if self.definer is not None:
             raise QueryError(f'cannot set parameter "{name}" within security-definer function', "42501")
         if self.catalog is None:
             raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
-        login, session_user = self._reset[SESSION], self.session_user
         catalog = self.catalog.snapshot
-        made = self.identities.changed(catalog, name, value, login=login, session_user=session_user)
-        for key, kept in made.items():
-            self._put(key, kept, local=local)
+        if value is None and self._reset[OIDS[name]]:
+            wanted: Role | None = role_in(catalog, self._reset, name)
+        else:
+            wanted = role_named(catalog, name, self._reset[name] if value is None else value)
+        before = role_in(catalog, self._reset if name == SESSION else self._current, SESSION)
+        for key, kept in becoming(catalog, name, wanted, before).items():
+            self._put(key, kept, local=local, refreshed=False)
+        if wanted is not None:
+            self._role_names[str(wanted.id)] = wanted.name
+        self._refresh()
+
+    def follow_roles(self, catalog: CatalogSnapshot) -> None:
+        """Take the present names of the session's roles. The first call ties the names that it began with to roles."""
+        for name, key in OIDS.items():
+            if not self._reset[key] and (found := catalog.role_named(self._reset[name])) is not None:
+                for values in (self._reset, self._session, self._current):
+                    if values[name] == found.name:
+                        values[key] = str(found.id)
+        names = {self._current[key]: role_in(catalog, self._current, name).name for name, key in OIDS.items()}
+        names.pop("", None)
+        if not names.items() <= self._role_names.items():
+            self._role_names.update(names)
+            self._refresh()
+
+    def login(self, catalog: CatalogSnapshot) -> Role:
+        """The role that has logged in, as a catalog knows it."""
+        return role_in(catalog, self._reset, SESSION)
 
     @contextmanager
     def acting_as(self, definer: Role | None) -> Iterator[None]:
@@ -262,7 +300,7 @@ class Settings:
     def for_call(self, clauses: tuple[tuple[str, str], ...]) -> Iterator[None]:
         """Let a function's SET clauses hold meanwhile. What its body sets without LOCAL stays, as do other names."""
         names = {_lowered(name) for name, _ in clauses}
-        names |= {*IDENTITY, "is_superuser"} if names & set(IDENTITY) else set()
+        names |= {*IDENTITY, ROLE_OID, SESSION_OID, "is_superuser"} if names & set(IDENTITY) else set()
         for name in names:
             self._define(name)
         before = [(name, self._session[name], self._current[name]) for name in sorted(names) if name in self._session]
@@ -280,13 +318,13 @@ class Settings:
         """The current user as a catalog knows it, without any rights once it has gone."""
         if self.definer is not None:
             return catalog.role_by_id(self.definer.id) or self.definer
-        return self.identities.role(catalog, self.user)
+        return role_in(catalog, self._current, self._acting)
 
     def reset(self, name: str) -> None:
         """RESET one parameter."""
         name = _lowered(name)
         if name in IDENTITY:
-            self._become(name, self._reset[name], local=False)
+            self._become(name, None, local=False)
             return
         if "." not in name:
             check_changeable(parameter(name))
@@ -295,9 +333,10 @@ class Settings:
 
     def reset_all(self) -> None:
         """RESET ALL, which leaves the user and the modes of the transaction."""
+        kept = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES}
         for name in list(self._current):
             known = PARAMETERS.get(name)
-            if name not in IDENTITY and name not in TRANSACTION_MODES and (known is None or not known.read_only):
+            if name not in kept and (known is None or not known.read_only):
                 self._put(name, self._reset.get(name, ""), local=False, refreshed=False)
         self._refresh()
 
@@ -310,8 +349,8 @@ class Settings:
 
     def report_version(self, version: int) -> None:
         """Report the version of PostgreSQL whose catalog tables the session's database has now."""
-        if version != self._postgresql_version:
-            self._postgresql_version = version
+        if version != self.postgresql_version:
+            self.postgresql_version = version
             for name, value in told_as(version).items():
                 self.force(name, value)
 
