@@ -24,6 +24,10 @@ Ranges: TypeAlias = tuple[tuple[int, int], ...]
 
 BLANKS: Final = " \t\n\r\v\f"
 """White space in SQL and in the texts of values. Python's `strip`, `split` and `\\s` take many more characters."""
+WIDE_BLANKS: Final = (
+    BLANKS + "\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2008\u2009\u200a\u2028\u2029\u205f\u3000"
+)
+"""The class `space`, which text search and regular expressions go by. It has no blank that forbids a line break."""
 _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 CODE_MAX: Final = 0x10FFFF

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Any, Final, NamedTuple
 
-from shardforge.errors import DatabaseError, unsupported
+from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.extensions import stored_name
@@ -66,6 +66,20 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
             raise shared.error(f'could not find array type for data type "{name}"', "42704", location)
         oid = found.array
     return WrittenType(oid, typmod)
+
+
+def array_type(catalog: CatalogSnapshot, element: WrittenType) -> WrittenType:
+    """The array over a type. An array is its own array type. Raises: 42704, 0A000."""
+    if element.domain:
+        return type_below_domain(catalog, element.domain & ~1, "", array=True)
+    if is_array(element.oid):
+        return element
+    found = find_type(element.oid)
+    if found is None:
+        raise unsupported(ROWS_OF_TABLES)
+    if not found.array:
+        raise QueryError(f"could not find array type for data type {found.display}", "42704")
+    return WrittenType(found.array, element.typmod)
 
 
 def type_below_domain(catalog: CatalogSnapshot | None, oid: int, name: str, *, array: bool) -> WrittenType:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any, Final
 
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
@@ -128,7 +129,7 @@ def pg_size_bytes(text: str) -> int:
         raise QueryError(f'invalid size: "{abridged(text)}"', "22023")
     number = parse_numeric(group_of(match, 1))
     written = abridged(group_of(match, 2))
-    unit = written.lower()
+    unit = ascii_lower(written)
     bits = {name.lower(): bits for name, bits in _UNITS}.get(unit, 0 if unit in ("", "b") else None)
     if bits is None:
         raise QueryError(

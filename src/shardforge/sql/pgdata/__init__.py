@@ -26,6 +26,10 @@ from shardforge.scheduler.yielding import each
 EXTENSION_OIDS: Final = range(14000, 16384)
 LATER_VECTOR_OIDS: Final = range(16100, 16250)
 """What pgvector has added after 0.5.1. A call means such a function only if it can mean no other."""
+UNLISTED_OIDS: Final = range(9980, 10000)
+"""Functions that no name finds and no catalog table shows. PostgreSQL's releases leave these oids free."""
+TO_OID, FROM_OID = UNLISTED_OIDS[:2]
+"""The casts between `integer` and `oid`. PostgreSQL needs no function for them, as its values are 32 bits."""
 INFORMATION_OIDS: Final = range(13208, 13220)
 """The functions of the schema `information_schema`, which are a source of their own."""
 INFORMATION_SCHEMA: Final = "information_schema"
@@ -403,7 +407,43 @@ def procs(source: str = "") -> Iterator[ProcRow]:
 
 def proc_by_oid(oid: int) -> ProcRow | None:
     """The function with this oid."""
-    return _procs().get(oid)
+    return _procs().get(oid) or (_unlisted().get(oid) if oid in UNLISTED_OIDS else None)
+
+
+@cache
+def _unlisted() -> dict[int, ProcRow]:
+    rows = [row._replace(oid=oid, prosrc=f"{row.prosrc}_18") for oid, row in _changed_in_18().items()]
+    for oid, name, source, target in ((TO_OID, "oid", 23, 26), (FROM_OID, "int4", 26, 23)):
+        rows.append(
+            ProcRow(
+                oid, name, f"wrap_to_{name}", "internal", "f", False, True, "i", 0, target, (source,), (), (), (), ()
+            )
+        )
+    return {row.oid: row for row in rows}
+
+
+@cache
+def _changed_in_18() -> dict[int, ProcRow]:
+    """The functions to which 18 gives other answers, by the oids of these variants."""
+    rows = [row for name in ("extract", "date_part") for row in procs_named(name) if row.proargtypes[1:] == (1186,)]
+    for name in ("bool", "numeric", "int2", "int4", "int8", "float4", "float8"):
+        rows += [row for row in procs_named(name) if row.prosrc == f"jsonb_{name}"]
+    return dict(enumerate(rows, start=FROM_OID + 1))
+
+
+def variant_in(row: ProcRow, version: int) -> ProcRow:
+    """A function as a database that reports this version runs it."""
+    if version >= 18:
+        for oid, changed in _changed_in_18().items():
+            if changed.oid == row.oid:
+                return _unlisted()[oid]
+    return row
+
+
+def listed_as(oid: int) -> int:
+    """The oid under which the catalog has a function."""
+    row = _changed_in_18().get(oid) if oid in UNLISTED_OIDS else None
+    return oid if row is None else row.oid
 
 
 def procs_named(name: str, sources: frozenset[str] = CORE) -> tuple[ProcRow, ...]:

@@ -32,6 +32,7 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.spilling.held_rows import HeldRows, mapped
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import checked, parse
+from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.routines.aggregates import fold
 from shardforge.sql.routines.assignment import field_rules, in_domain, put
 from shardforge.sql.routines.compilation import Types, compiled, read
@@ -151,7 +152,7 @@ class Routines:
     def _kept(self, routine: Routine, use: object, make: Callable[[BindEnvironment], Compiled]) -> Compiled:
         """The routine's body for one use. It is made anew if the routine or what its declarations name has changed."""
         host = self._host
-        key = (use, host.scope(), host.settings.get("plpgsql.variable_conflict"))
+        key = (use, host.scope(), host.settings.get("plpgsql.variable_conflict"), host.settings.backslashes_escape)
         found = self._bodies.get(key)
         if found is not None and found.definition == routine and host.holds(found.dependencies):
             return found
@@ -402,6 +403,7 @@ class Routines:
     async def do(self, source: str) -> None:
         """Run an anonymous block in PL/pgSQL."""
         body = Compiled("inline_code_block", "plpgsql", [], oids.VOID, returns_set=False)
+        source = with_escapes(source) if self._host.settings.backslashes_escape else source
         read(body, source, Names(), Types(self.environment(), body.variables), self._host.settings)
         check_returns(body)
         frame = Frame(body, self._host, self._host.context().eval, ())

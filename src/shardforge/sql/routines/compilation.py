@@ -16,6 +16,7 @@ from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions import polymorphic
+from shardforge.sql.bind.typenames import WrittenType, array_type
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Column, Routine, fields_of
 from shardforge.sql.catalog.object_names import collation_named
@@ -24,6 +25,7 @@ from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import declared_name, routine_name
 from shardforge.sql.parse import parse, parse_type_name
+from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.parse.lexemes import words
 from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.parser import PREFERRED, Parser
@@ -35,6 +37,7 @@ from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable, row_fields
 from shardforge.sql.types import oids
+from shardforge.sql.types.boolean import parse_bool
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
@@ -65,6 +68,14 @@ class Types:
     def __call__(self, written: str, names: Names) -> Declared:
         """The meaning of a type. Raises: 42704 and its kin."""
         tokens = scan(written)
+        for mark, word, following in zip(tokens, tokens[1:], tokens[2:], strict=False):
+            if mark.is_sign("%") and word.is_word("type", "rowtype") and following.kind != "end":
+                if not (following.is_sign("[") or following.is_word("array")):
+                    raise QueryError(f'syntax error at or near "{following.text}"', "42601")
+                parse_type_name(f"int {written[word.end :]}")  # the bounds mean nothing, but must be well-formed
+                element = self(written[: word.end], names)
+                array = array_type(self._environment.catalog, WrittenType(element.oid, element.typmod, element.domain))
+                return Declared(*array, element.collation)
         reference = len(tokens) > 3 and tokens[-3].is_sign("%") and tokens[-2].is_word("type", "rowtype")
         if not reference:
             return Declared(*resolve_type_name(parse_type_name(written), self._environment))
@@ -144,6 +155,13 @@ def _result(
     return result, row_fields(catalog, result) or ()
 
 
+def _source_of(routine: Routine, settings: BindSettings) -> str:
+    """A body with its backslashes read as the routine's SET clause or the session says."""
+    name = "standard_conforming_strings"
+    is_off = not parse_bool(dict(routine.settings).get(name) or settings.get(name) or "on")
+    return with_escapes(routine.source) if is_off and not routine.standard_body else routine.source
+
+
 def compiled(routine: Routine, arg_types: Sequence[int], result: int, environment: BindEnvironment) -> Compiled:
     """The routine for arguments of these types. Raises: 42601 and its kin."""
     if routine.language in OF_SYMBOLS:
@@ -167,14 +185,15 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
         body.checked = tuple(variables[slot] for slot in outputs)
     if not any(variable.domain for variable in body.checked):
         body.checked = ()
+    source = _source_of(routine, environment.settings)
     if routine.language == "sql":
         body.preferred = "column"
-        body.statements = [Fragment(s.text.strip(BLANKS), names, n) for n, s in enumerate(parse(routine.source), 1)]
+        body.statements = [Fragment(s.text.strip(BLANKS), names, n) for n, s in enumerate(parse(source), 1)]
     elif routine.language != PYTHON:
         named = [parameter.name for parameter in routine.parameters if parameter.name]
         if twice := [name for name in named if named.count(name) > 1]:
             raise QueryError(f'parameter name "{twice[0]}" used more than once', "42P13")
-        read(body, routine.source, names, Types(environment, variables), environment.settings)
+        read(body, source, names, Types(environment, variables), environment.settings)
     return body
 
 

@@ -27,6 +27,7 @@ from shardforge.sql.execute.generated.expressions import function_of_parameters
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.execute.spilling.held_rows import gathered, let_go
 from shardforge.sql.parse import Statement, checked, parse
+from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.routines.conversion import cast
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Dynamic, Fragment
@@ -295,6 +296,7 @@ async def text_of(frame: Frame, dynamic: Dynamic) -> tuple[str, list[Any], list[
     if text is None:
         raise QueryError("query string argument of EXECUTE is null", "22004")
     given = [await value_of(frame, fragment) for fragment in dynamic.using]
+    text = with_escapes(text) if frame.host.settings.backslashes_escape else text
     return text, [value for value, _ in given], [oid for _, oid in given]
 
 

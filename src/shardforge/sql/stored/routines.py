@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
@@ -17,7 +18,7 @@ NAME_LISTS: Final = frozenset(
     {"search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries"}
 )
 """The parameters whose value is a list of names, each quoted where it has to be."""
-_LISTED: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,][^,]*)')
+_LISTED: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,][^,]*)', re.ASCII)
 
 
 def quoted_body(routine: Routine) -> str:
@@ -45,7 +46,7 @@ def standard_body(routine: Routine) -> str:
 def _setting(name: str, value: str) -> str:
     values = [value]
     if name in NAME_LISTS:
-        values = [bare.strip() or quoted.replace('""', '"') for quoted, bare in _LISTED.findall(value)] or [""]
+        values = [bare.strip(BLANKS) or quoted.replace('""', '"') for quoted, bare in _LISTED.findall(value)] or [""]
     text = ", ".join(map(quote_literal, values))
     return f" SET {quote_identifier(name)} TO {text}\n"
 

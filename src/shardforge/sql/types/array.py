@@ -40,11 +40,11 @@ EMPTY = Array(())
 
 _SPACE = " \t\n\r\v\f"
 _BLANKS = re.compile(f"[{_SPACE}]*")
-_PLAIN = re.compile(r"[^\"\\{}\s,]+(?:,[^\"\\{}\s,]+)*")
+_PLAIN = re.compile(r"[^\"\\{}\s,]+(?:,[^\"\\{}\s,]+)*", re.ASCII)
 _READ_AT_ONCE = 100_000
 _IN_QUOTES = re.compile(r'[^"\\]{0,8192}')
 _UNQUOTED = {delimiter: re.compile(rf'[^"\\{{}}{delimiter}]{{0,8192}}') for delimiter in ",;"}
-_MUST_QUOTE = {delimiter: re.compile(rf'["\\{{}}{delimiter}\s]') for delimiter in ",;"}
+_MUST_QUOTE = {delimiter: re.compile(rf'["\\{{}}{delimiter}\s]', re.ASCII) for delimiter in ",;"}
 _MISMATCH = "Multidimensional arrays must have sub-arrays with matching dimensions."
 
 
@@ -192,7 +192,7 @@ class _Reader:
             yield_point()
 
 
-_DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?")
+_DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?", re.ASCII)
 
 
 def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias
 
 from shardforge.errors import QueryError, abridged
+from shardforge.sql.pgdata.releases import DEFAULT_VERSION
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -102,6 +103,12 @@ class Codec:
 def plain(function: Callable[..., Any]) -> Callable[[TypeSettings], Callable[..., Any]]:
     """`function` for every session: it depends on no setting."""
     return lambda _settings: function
+
+
+def reported_version(settings: TypeSettings) -> int:
+    """The version of PostgreSQL that a session's database reports. Settings without a session are those of 15."""
+    version: int = getattr(settings, "postgresql_version", DEFAULT_VERSION)
+    return version
 
 
 def invalid_input(type_name: str, text: str) -> QueryError:

@@ -31,6 +31,7 @@ from shardforge.sql.types.base import (
 )
 from shardforge.sql.types.boolean import WHITESPACE
 from shardforge.sql.types.long_numbers import shortened
+from shardforge.sql.types.newer_numbers import by_version
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named, name_of
 from shardforge.sql.types.tokens import words
 from shardforge.sql.types.values import Array
@@ -74,7 +75,7 @@ def _unsigned_parser(name: str, bits: int) -> Callable[[str], int]:
     return lambda text: parse_signed(text) % 2**bits  # -1 wraps, as strtoul does
 
 
-_IN_BASE = re.compile(r"\s*+(?:0[xX]([0-9a-fA-F]{1,16})|0([0-7]{1,21}))\s*+")
+_IN_BASE = re.compile(r"\s*+(?:0[xX]([0-9a-fA-F]{1,16})|0([0-7]{1,21}))\s*+", re.ASCII)
 
 
 def _transaction_parser(name: str) -> Callable[[str], int]:
@@ -101,9 +102,9 @@ def _binary(layout: str) -> tuple[Callable[[bytes], int], Callable[[int], bytes]
     return receive, struct.Struct(layout).pack
 
 
-def _integer_codec(oid: int, parse: Callable[[str], int], layout: str) -> Codec:
+def _integer_codec(oid: int, reader: Callable[[TypeSettings], Input], layout: str) -> Codec:
     receive, send = _binary(layout)
-    return Codec(oid, plain(parse), plain(str), plain(receive), plain(send))
+    return Codec(oid, reader, plain(str), plain(receive), plain(send))
 
 
 # ---------------------------------------------------------------- names of objects
@@ -272,13 +273,15 @@ def _vector_codec(oid: int, element: int, layout: str, parse: Callable[[str], in
 
 
 CODECS = (
-    _integer_codec(oids.INT2, parse_int2, "!h"),
-    _integer_codec(oids.INT4, parse_int4, "!i"),
-    _integer_codec(oids.INT8, parse_int8, "!q"),
-    _integer_codec(oids.OID, _parse_oid, "!I"),
-    _integer_codec(oids.XID, lambda text: _parse_xid8(text) % 2**32, "!I"),  # the low bits of a transaction's number
-    _integer_codec(oids.CID, _unsigned_parser("cid", 32), "!I"),
-    _integer_codec(oids.XID8, _transaction_parser("xid8"), "!Q"),
+    _integer_codec(oids.INT2, by_version(parse_int2), "!h"),
+    _integer_codec(oids.INT4, by_version(parse_int4), "!i"),
+    _integer_codec(oids.INT8, by_version(parse_int8), "!q"),
+    _integer_codec(oids.OID, plain(_parse_oid), "!I"),
+    _integer_codec(
+        oids.XID, plain(lambda text: _parse_xid8(text) % 2**32), "!I"
+    ),  # the low bits of a transaction's number
+    _integer_codec(oids.CID, plain(_unsigned_parser("cid", 32)), "!I"),
+    _integer_codec(oids.XID8, plain(_transaction_parser("xid8")), "!Q"),
     _reg_codec(oids.REGPROC, "regproc"),
     _reg_codec(oids.REGPROCEDURE, "regprocedure"),
     _reg_codec(oids.REGOPER, "regoper"),

@@ -11,7 +11,7 @@ from shardforge.sql.types.tokens import check_short
 
 CENTS = range(-(1 << 63), 1 << 63)
 """Amounts that there are."""
-_AMOUNT = re.compile(r"\s*+\$?+\s*+([-(+]?+)\s*+\$?+\s*+([0-9,]*+)(?:\.([0-9,]*+))?([\s)$+-]*+)")
+_AMOUNT = re.compile(r"\s*+\$?+\s*+([-(+]?+)\s*+\$?+\s*+([0-9,]*+)(?:\.([0-9,]*+))?([\s)$+-]*+)", re.ASCII)
 
 
 def parse_money(text: str) -> int:

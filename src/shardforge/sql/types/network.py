@@ -12,6 +12,7 @@ from ipaddress import AddressValueError, IPv6Address
 from itertools import groupby
 from typing import NamedTuple
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
@@ -210,10 +211,11 @@ def _send(value: bytes, *, is_cidr: bool) -> bytes:
 # ---------------------------------------------------------------- hardware addresses
 
 _OCTET = r"\s*(?:0[xX])?([0-9a-fA-F]+)"
-_MAC_FORMS = tuple(re.compile(_OCTET + (mark + _OCTET) * 5 + r"\s*") for mark in ":-")
+_MAC_FORMS = tuple(re.compile(_OCTET + (mark + _OCTET) * 5 + r"\s*", re.ASCII) for mark in ":-")
 _MAC_PAIRS = re.compile(
     r"\s*(?:([0-9a-fA-F]{6})([:-])([0-9a-fA-F]{6})"
-    r"|([0-9a-fA-F]{4})([.-])([0-9a-fA-F]{4})\5([0-9a-fA-F]{4})|([0-9a-fA-F]{12}))\s*"
+    r"|([0-9a-fA-F]{4})([.-])([0-9a-fA-F]{4})\5([0-9a-fA-F]{4})|([0-9a-fA-F]{12}))\s*",
+    re.ASCII,
 )
 _MAC8 = re.compile(r"[0-9a-fA-F]{2}(?:([:.-]?)[0-9a-fA-F]{2})*")
 
@@ -237,7 +239,7 @@ def parse_macaddr(text: str) -> bytes:
 def parse_macaddr8(text: str) -> bytes:
     """macaddr8_in: six octets are widened to eight."""
     check_short(text, "a MAC address")
-    stripped = text.strip()
+    stripped = text.strip(BLANKS)
     octets = re.sub(r"[:.-]", "", stripped)
     separators = set(re.findall(r"[:.-]", stripped))
     if _MAC8.fullmatch(stripped) is None or len(separators) > 1 or len(octets) not in (12, 16):

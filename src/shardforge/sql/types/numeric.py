@@ -17,6 +17,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, invalid_input, plain
 from shardforge.sql.types.boolean import WHITESPACE
 from shardforge.sql.types.long_numbers import shortened
+from shardforge.sql.types.newer_numbers import by_version
 
 WEIGHT_MAX = 131_072
 """Digits before the decimal point."""
@@ -221,7 +222,7 @@ def numeric_sort_key(value: Decimal) -> tuple[int, Decimal]:
 CODECS = (
     Codec(
         oids.NUMERIC,
-        plain(parse_numeric),
+        by_version(parse_numeric),
         plain(format_numeric),
         plain(receive_numeric),
         plain(send_numeric),

@@ -170,7 +170,7 @@ def bounds_of(oid: int) -> Bounds:
 _BOUND: Final = TokenPattern(r'(?>(?:[^\\",)\]]++|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)', re.DOTALL)
 _ESCAPED: Final = TokenPattern(r'\\(.)|"((?:[^\\"]++|\\.|"")*)"', re.DOTALL)
 _IN_QUOTES: Final = TokenPattern(r'\\(.)|""', re.DOTALL)
-_MUST_QUOTE: Final = re.compile(r'[\s"\\()\[\],]')
+_MUST_QUOTE: Final = re.compile(r'[\s"\\()\[\],]', re.ASCII)
 _SPACE: Final = " \t\n\r\v\f"
 _SPACES: Final = re.compile(f"[{_SPACE}]*+")
 
@@ -249,7 +249,7 @@ def format_range(value: Range, write: Output) -> str:
 
 
 _PART: Final = TokenPattern(
-    r'\s*(?:empty|[\[(](?>(?:[^\\"\])]++|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)[\])])\s*', re.IGNORECASE | re.DOTALL
+    r'\s*(?:empty|[\[(](?>(?:[^\\"\])]++|\\.|"(?>(?:[^\\"]|\\.|"")*)")*)[\])])\s*', re.IGNORECASE | re.DOTALL | re.ASCII
 )
 
 

@@ -25,7 +25,7 @@ from shardforge.sql.types.registry import apply_typmod, codec
 from shardforge.sql.types.tokens import behind_blanks
 from shardforge.sql.types.values import Array, Record
 
-_QUOTED = re.compile(r'["\\(),\s]')
+_QUOTED = re.compile(r'["\\(),\s]', re.ASCII)
 _PLAIN = re.compile(r'[^"\\,)]{1,8192}')
 FIELD_LENGTH_MAX = 1 << 27
 """The limit on a field's text. Each level of nesting doubles the quotes, so it could grow without bound."""

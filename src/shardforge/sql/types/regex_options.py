@@ -8,13 +8,14 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from shardforge.encoding.letters import WIDE_BLANKS
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
 
 _COMMENT = r"(\\.|\[\^?\]?(?:\[:.*?:\]|\[\..*?\.\]|\[=.*?=\]|\\.|[^\]])*+\])|\(\?#[^)]*\)"
 """Matches a comment. The group captures text that only looks like one, in an escape or in brackets."""
 _COMMENTS = re.compile(_COMMENT, re.DOTALL)
-_LAYOUT = re.compile(rf"{_COMMENT}|#[^\n]*|\s", re.DOTALL)
+_LAYOUT = re.compile(rf"{_COMMENT}|#[^\n]*|[{WIDE_BLANKS}]", re.DOTALL)
 
 
 def without_comments(pattern: str, *, expanded: bool) -> str:

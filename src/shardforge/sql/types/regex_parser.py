@@ -222,7 +222,7 @@ class _Parser:
         char = self.source[self.at]
         if char in "*+?":
             raise invalid("quantifier operand invalid")
-        if char == "{" and self.source[self.at + 1 : self.at + 2].isdigit():
+        if char == "{" and "0" <= self.source[self.at + 1 : self.at + 2] <= "9":
             raise invalid("quantifier operand invalid")
         self.at += 1
         match char:

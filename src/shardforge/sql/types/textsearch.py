@@ -25,7 +25,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
-from shardforge.sql.types.tokens import TokenPattern, group_of
+from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
 
 TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]
 """The lexemes are `frozen`, or a `LazyVector`."""
@@ -39,12 +39,15 @@ VECTOR_BYTES_MAX: Final = 1_048_575
 """The limit on the bytes of lexemes and positions, as PostgreSQL stores them."""
 FEW: Final = VECTOR_BYTES_MAX // (LEXEME_BYTES_MAX + 2 * PLACES_MAX + 2)
 """The number of lexemes that always fit in a tsvector."""
-_WORD_AHEAD: Final = TokenPattern(r"\s*+\S")
+_WORD_AHEAD: Final = TokenPattern(with_wide_blanks(r"\s*+\S"))
 _LEXEME: Final = TokenPattern(
-    r"\s*(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s':\\]|\\.)(?:[^\s:\\]++|\\.)*|:(?=\S)(?:[^\s\\]++|\\.)*))", re.DOTALL
+    with_wide_blanks(
+        r"\s*(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s':\\]|\\.)(?:[^\s:\\]++|\\.)*|:(?=\S)(?:[^\s\\]++|\\.)*))"
+    ),
+    re.DOTALL,
 )
-_PLACES: Final = TokenPattern(r":([\dABCDabcd*,]++)(?=\s|\Z)")
-_PLACE: Final = re.compile(r"\d{1,4000}+[Dd]{0,4000}+[ABCabc*]?")
+_PLACES: Final = TokenPattern(with_wide_blanks(r":([\dABCDabcd*,]++)(?=\s|\Z)"))
+_PLACE: Final = re.compile(with_wide_blanks(r"\d{1,4000}+[Dd]{0,4000}+[ABCabc*]?"))
 """Python reads no longer number."""
 _ESCAPED: Final = TokenPattern(r"\\(.)|''", re.DOTALL)
 
@@ -192,8 +195,10 @@ class Both(NamedTuple):
 Query: TypeAlias = Word | Not | Both
 
 _TOKEN: Final = TokenPattern(
-    r"\s*(?:([&|!()])|<(-|\d+)>|(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s'&|!()<:\\]|\\.)(?:[^\s&|!()<:\\]++|\\.)*))"
-    r"(?::([*ABCDabcd]*))?)",
+    with_wide_blanks(
+        r"\s*(?:([&|!()])|<(-|\d+)>|(?:'((?:[^'\\]++|''|\\.)*)'|((?:[^\s'&|!()<:\\]|\\.)(?:[^\s&|!()<:\\]++|\\.)*))"
+        r"(?::([*ABCDabcd]*))?)"
+    ),
     re.DOTALL,
 )
 _PRIORITY: Final = {"|": 1, "&": 2, "<>": 3}

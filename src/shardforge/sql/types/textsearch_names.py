@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
 from shardforge.sql.pgdata import stop_words
 
@@ -79,7 +80,7 @@ def name_of(oid: int) -> str:
 
 
 def _named(known: dict[str, int], name: str, what: str) -> int:
-    found = known.get(name.strip().removeprefix("pg_catalog.").strip('"'))
+    found = known.get(name.strip(BLANKS).removeprefix("pg_catalog.").strip('"'))
     if found is None:
         raise QueryError(f'text search {what} "{name}" does not exist', "42704")
     return found

@@ -20,7 +20,7 @@ from shardforge.sql.types.base import Codec, invalid_input, plain, unpacker
 from shardforge.sql.types.tokens import words
 
 NUMBER_MAX: Final = (1 << 48) - 1
-_TEXT: Final = re.compile(r"\s*+\(\s*+(\d{1,4300}+)\s*+,\s*+(\d{1,4300}+)\s*+\)\s*+")
+_TEXT: Final = re.compile(r"\s*+\(\s*+(\d{1,4300}+)\s*+,\s*+(\d{1,4300}+)\s*+\)\s*+", re.ASCII)
 
 
 @total_ordering

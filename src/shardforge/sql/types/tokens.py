@@ -13,13 +13,15 @@ from typing import Any, Final
 
 import regex
 
+from shardforge.encoding.letters import BLANKS, WIDE_BLANKS
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import on_thread, yield_point
 
 MOMENT_SECONDS: Final = 0.002
-_BLANKS: Final = re.compile(r"\s*+")
-_WORD: Final = re.compile(r"\S*+")
+_BLANKS: Final = re.compile(r"\s*+", re.ASCII)
+_WORD: Final = re.compile(r"\S*+", re.ASCII)
+_WORDS: Final = re.compile(r"\S++", re.ASCII)
 
 
 def check_short(text: str, what: str) -> None:
@@ -30,12 +32,12 @@ def check_short(text: str, what: str) -> None:
 
 def behind_blanks(text: str, at: int) -> int:
     """The first place from `at` on that holds no white space, or the end."""
-    return sliced.run_end(_BLANKS, text, at) if text[at : at + 1].isspace() else at
+    return sliced.run_end(_BLANKS, text, at) if text[at : at + 1] in BLANKS else at
 
 
 def words(text: str) -> Iterable[str]:
-    """`text.split()`."""
-    return text.split() if len(text) <= sliced.STRETCH else _words(text)
+    """The pieces between white space."""
+    return _WORDS.findall(text) if len(text) <= sliced.STRETCH else _words(text)
 
 
 def _words(text: str) -> Iterator[str]:
@@ -55,6 +57,17 @@ def quoted_name(text: str, at: int) -> tuple[str | None, int]:
     return (None, at) if end < 0 else (sliced.replaced(text[at + 1 : end], '""', '"'), end + 1)
 
 
+def with_wide_blanks(source: str) -> str:
+    r"""A pattern whose `\s` and `\S` mean the class `space`, and whose `\d` is ASCII's. No set may have `\S` or `]`."""
+
+    def replaced(part: re.Match[str]) -> str:
+        if part[0][0] == "[":
+            return part[0].replace(r"\s", WIDE_BLANKS).replace(r"\d", "0-9")
+        return {r"\s": f"[{WIDE_BLANKS}]", r"\S": f"[^{WIDE_BLANKS}]", r"\d": "[0-9]"}.get(part[0], part[0])
+
+    return re.sub(r"\\.|\[[^]]*]", replaced, source)
+
+
 class TokenPattern:
     """The methods of a compiled pattern."""
 
@@ -63,7 +76,12 @@ class TokenPattern:
 
     @cached_property
     def _patient(self) -> Any:
-        return regex.compile(self._pattern.pattern, self._pattern.flags & (re.DOTALL | re.VERBOSE | re.IGNORECASE))
+        ascii_only = (
+            regex.ASCII if self._pattern.flags & re.ASCII else 0
+        )  # the two modules number this flag differently
+        return regex.compile(
+            self._pattern.pattern, self._pattern.flags & (re.DOTALL | re.VERBOSE | re.IGNORECASE) | ascii_only
+        )
 
     def match(self, text: str, at: int = 0) -> re.Match[str] | None:
         """The token that begins at a place."""

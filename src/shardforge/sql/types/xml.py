@@ -13,10 +13,10 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Receive, TypeSettings, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 
-_DECLARATION: Final = re.compile(r"<\?xml\s")
-_STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']")
-_VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']")
-_SPACE: Final = re.compile(r"\s*+")
+_DECLARATION: Final = re.compile(r"<\?xml\s", re.ASCII)
+_STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']", re.ASCII)
+_VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']", re.ASCII)
+_SPACE: Final = re.compile(r"\s*+", re.ASCII)
 _PIECE: Final = 1 << 17
 """Expat reads this many characters in a few milliseconds."""
 _TOKEN_BYTES_MAX: Final = 10_000_000

@@ -19,6 +19,7 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_to_target,
     coerce_type,
     field_of,
+    in_version,
     require_implementation,
     type_name,
 )
@@ -169,7 +170,7 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
         if way.kind == "io":
             if (source == oids.RECORD or is_row_type(source)) and category(target) == "S":
                 return None
-        elif way.kind != "relabel":
+        elif not way.is_binary:
             return None
     return coerce_to_target(scope, arguments.values[0], target, -1, EXPLICIT, arguments.locations[0])
 
@@ -288,7 +289,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
     if row.proretset:
         check_set_returning(scope, location)
     return Call(
-        row.oid,
+        in_version(scope.shared, row).oid,
         args,
         result,
         -1,

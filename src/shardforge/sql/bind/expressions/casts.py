@@ -16,7 +16,14 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind.environment import NameUses
 from shardforge.sql.bind.expressions import coercion as pathways
 from shardforge.sql.bind.expressions import polymorphic
-from shardforge.sql.bind.expressions.coercion import Coercion, array_type_of, can_coerce, common_type, pathway
+from shardforge.sql.bind.expressions.coercion import (
+    REG_TYPES,
+    Coercion,
+    array_type_of,
+    can_coerce,
+    common_type,
+    pathway,
+)
 from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
 from shardforge.sql.bind.inheritance import ancestor_types
@@ -57,21 +64,6 @@ from shardforge.sql.types.registry import (
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 
-REG_TYPES = frozenset(
-    {
-        oids.REGCLASS,
-        oids.REGTYPE,
-        oids.REGPROC,
-        oids.REGPROCEDURE,
-        oids.REGOPER,
-        oids.REGOPERATOR,
-        oids.REGNAMESPACE,
-        oids.REGROLE,
-        oids.REGCONFIG,
-        oids.REGDICTIONARY,
-        oids.REGCOLLATION,
-    }
-)
 _SEARCH_TYPES = frozenset({oids.REGCONFIG, oids.REGDICTIONARY, oids.REGCOLLATION})
 _SAME_AS_GIVEN = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
@@ -144,6 +136,11 @@ def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], locati
     assert row is not None, f"pg_proc has {oid}"
     require_implementation(shared, row, location)
     return Call(oid, args, row.prorettype, -1, row.proretset, row.provolatile, row.proisstrict, row.proname)
+
+
+def in_version(shared: Shared, row: pgdata.ProcRow) -> pgdata.ProcRow:
+    """The variant of a function for the version of PostgreSQL that the database reports."""
+    return row if shared.catalog is None else pgdata.variant_in(row, shared.catalog.database.postgresql_version)
 
 
 _implemented: set[int] = set()
@@ -332,6 +329,7 @@ def _by_function(
 ) -> Expression:
     row = pgdata.proc_by_oid(function)
     assert row is not None, f"pg_proc has {function}"
+    row = in_version(scope.shared, row)
     args: list[Expression] = [expression]
     if row.pronargs >= 2:
         args.append(Const(typmod, oids.INT4))
@@ -340,7 +338,7 @@ def _by_function(
     folded = None if scope.shared.env.keep_conversions else _folded(row, args, target)
     if folded is not None:
         return folded
-    call = call_function(scope.shared, function, tuple(args), location)
+    call = call_function(scope.shared, row.oid, tuple(args), location)
     if target in RANGE_OIDS:
         return replace(call, type=target)
     return Relabel(call, target) if call.type != target else call

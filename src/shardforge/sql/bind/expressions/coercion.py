@@ -31,10 +31,28 @@ class Pathway(NamedTuple):
 
     kind: str
     function: int = 0
+    is_binary: bool = False
+    """Whether PostgreSQL converts without a function."""
 
 
 NONE = Pathway("none")
-RELABEL = Pathway("relabel")
+REG_TYPES = frozenset(
+    {
+        oids.REGCLASS,
+        oids.REGTYPE,
+        oids.REGPROC,
+        oids.REGPROCEDURE,
+        oids.REGOPER,
+        oids.REGOPERATOR,
+        oids.REGNAMESPACE,
+        oids.REGROLE,
+        oids.REGCONFIG,
+        oids.REGDICTIONARY,
+        oids.REGCOLLATION,
+    }
+)
+_UNSIGNED = frozenset((oids.OID, *REG_TYPES))
+RELABEL = Pathway("relabel", is_binary=True)
 BY_TEXT = Pathway("io")
 ARRAY = Pathway("array")
 
@@ -87,6 +105,10 @@ def pathway(target: int, source: int, context: Coercion) -> Pathway:
     if row is not None:
         if context < CONTEXTS[row.castcontext]:
             return NONE
+        if source in (oids.INT2, oids.INT4) and target in _UNSIGNED:
+            return Pathway("function", pgdata.TO_OID, is_binary=row.castmethod == "b")
+        if source in _UNSIGNED and target == oids.INT4:
+            return Pathway("function", pgdata.FROM_OID, is_binary=True)
         if row.castmethod == "f":
             return Pathway("function", row.castfunc)
         return BY_TEXT if row.castmethod == "i" else RELABEL

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeAlias
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.bind.expressions.casts import IMPLICIT, REG_TYPES
-from shardforge.sql.bind.expressions.coercion import Pathway, array_type_of, common_type, pathway
+from shardforge.sql.bind.expressions.casts import IMPLICIT
+from shardforge.sql.bind.expressions.coercion import REG_TYPES, Pathway, array_type_of, common_type, pathway
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Const
 from shardforge.sql.functions.registry import implementation

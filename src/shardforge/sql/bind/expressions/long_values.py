@@ -18,12 +18,12 @@ from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.casts import (
     EXPLICIT,
-    REG_TYPES,
     choose_common_type,
     coerce_to_common,
     coerce_to_target,
     common_typmod,
 )
+from shardforge.sql.bind.expressions.coercion import REG_TYPES
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tables import assign, bind_column_default

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from shardforge.encoding.letters import BLANKS, ascii_lower
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -25,7 +26,7 @@ from shardforge.sql.types.integers import written_oid
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
-_BARE: Final = re.compile(r"[^.\s]*+")
+_BARE: Final = re.compile(r"[^.\s]*+", re.ASCII)
 
 
 def split_name(text: str) -> list[str]:
@@ -41,7 +42,7 @@ def split_name(text: str) -> list[str]:
             part, i = quoted_name(text, i)
         else:
             start, i = i, sliced.run_end(_BARE, text, i)
-            part = sliced.changed(text[start:i], str.lower)
+            part = sliced.changed(text[start:i], ascii_lower)
         if not part:
             raise QueryError("invalid name syntax", "42602")
         parts.append(abridged(part))
@@ -140,14 +141,14 @@ def _only_function(shared: Shared, text: str) -> pgdata.ProcRow:
 def _name_and_rest(text: str) -> tuple[str, str]:
     """Split a text at its first left parenthesis."""
     at = text.find("(")
-    return (text, "") if at < 0 else (text[:at], text[at + 1 :].strip())
+    return (text, "") if at < 0 else (text[:at], text[at + 1 :].strip(BLANKS))
 
 
 def _procedure(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     if not rest.endswith(")"):
         raise QueryError("expected a left parenthesis", "22P02")
-    inner = rest[: len(rest) - 1].strip()
+    inner = rest[: len(rest) - 1].strip(BLANKS)
     types = frozen(_type(shared, part) for part in sliced.split(inner, ",")) if inner else ()
     parts = split_name(name)
     for row in _functions(shared, parts) + _newer_functions(shared, parts):
@@ -164,7 +165,7 @@ def _check_schema(shared: Shared, name: str) -> None:
 
 def _operators(text: str) -> Sequence[pgdata.OperatorRow]:
     """The operators that a name may mean. All are in pg_catalog."""
-    schema, _, name = abridged(text.strip()).rpartition(".")
+    schema, _, name = abridged(text.strip(BLANKS)).rpartition(".")
     return pgdata.operators_named(name) if schema in ("", "pg_catalog") else ()
 
 
@@ -183,7 +184,7 @@ def _operator(shared: Shared, text: str) -> int:
 def _operator_with_types(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     operands = sliced.split(rest[: len(rest) - rest.endswith(")")], ",")
-    wanted = frozen(0 if part.strip()[:5].lower() == "none" else _type(shared, part) for part in operands)
+    wanted = frozen(0 if part.strip(BLANKS)[:5].lower() == "none" else _type(shared, part) for part in operands)
     for row in _operators(name):
         if (row.oprleft, row.oprright) == wanted:
             return row.oid
@@ -215,7 +216,7 @@ def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Sha
 
     def look_up(shared: Shared, text: str) -> int:
         if shared.silent or shared.catalog is None:
-            return own(abridged(text.strip()))
+            return own(abridged(text.strip(BLANKS)))
         return object_named(shared.catalog, kind, split_name(text), shared.env.search_path).id
 
     return look_up

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.inheritance import children_of
 from shardforge.sql.catalog.descriptors import Schema, Table
@@ -81,7 +82,7 @@ def _with_options(publication: Publication, node: Node) -> Publication:
     options = Options(node.get("options", []), ("publish", _VIA_ROOT, "publish_generated_columns"), "publication")
     if options.text("publish_generated_columns", "none").lower() != "none":
         raise unsupported("publishing generated columns")
-    words = [word.strip().lower() for word in options.text("publish", ",".join(publication.actions)).split(",")]
+    words = [word.strip(BLANKS).lower() for word in options.text("publish", ",".join(publication.actions)).split(",")]
     for word in filter(None, words):
         if word not in ACTIONS:
             raise QueryError(f'unrecognized value for publication option "publish": "{word}"', "42601")

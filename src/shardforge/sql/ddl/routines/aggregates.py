@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.expressions.calls import Arguments, find_function, signature
-from shardforge.sql.bind.expressions.coercion import RELABEL, Coercion, pathway
+from shardforge.sql.bind.expressions.coercion import Coercion, pathway
 from shardforge.sql.bind.expressions.polymorphic import TYPES, enforce
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import Param
@@ -127,7 +127,7 @@ def _function(ddl: Ddl, node: Node, types: list[int]) -> tuple[ProcRow, int]:
 
 
 def _is_taken_as(given: int, wanted: int) -> bool:
-    return wanted in (*TYPES, oids.ANY, oids.RECORD) or pathway(wanted, given, Coercion.IMPLICIT) == RELABEL
+    return wanted in (*TYPES, oids.ANY, oids.RECORD) or pathway(wanted, given, Coercion.IMPLICIT).is_binary
 
 
 def _check_moving(ddl: Ddl, given: dict[str, Any], types: list[int]) -> None:

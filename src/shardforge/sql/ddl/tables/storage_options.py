@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Sharding
@@ -193,7 +194,7 @@ def sharding_of(options: dict[str, str], columns: dict[str, int], default: str) 
     if strategy is not None:
         raise QueryError('"shard_key" and "sharding" cannot be given together', "22023")
     ids = []
-    for name in (part.strip() for part in shard_key.split(",")):
+    for name in (part.strip(BLANKS) for part in shard_key.split(",")):
         if name not in columns:
             raise QueryError(f'column "{name}" named in shard_key does not exist', "42703")
         ids.append(columns[name])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from itertools import chain
@@ -23,7 +24,7 @@ from shardforge.sql.types.registry import apply_typmod, input_function, is_row_t
 from shardforge.sql.types.tokens import TokenPattern
 from shardforge.sql.types.values import Array, Jsonb, Record
 
-_NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z")
+_NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z", re.ASCII)
 
 
 # ---------------------------------------------------------------- making

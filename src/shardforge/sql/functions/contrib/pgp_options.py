@@ -14,7 +14,7 @@ SIMPLE, SALTED, ITERATED, ARGON2 = 0, 1, 3, 4
 """The ways from a password to a key (S2K)."""
 DIGESTS: Final = {1: "md5", 2: "sha1", 3: "ripemd160", 8: "sha256", 9: "sha384", 10: "sha512", 11: "sha224"}
 _CIPHERS: Final = {"3des": 2, "cast5": 3, "bf": 4, "blowfish": 4, "aes": 7, "aes128": 7, "aes192": 8, "aes256": 9}
-_OPTION: Final = re.compile(r"[\s,]*+([^\s,=]++)\s*+=\s*+([^\s,=]++)[\s,]*+")
+_OPTION: Final = re.compile(r"[\s,]*+([^\s,=]++)\s*+=\s*+([^\s,=]++)[\s,]*+", re.ASCII)
 _SWITCHES: Final = ("convert-crlf", "disable-mdc", "sess-key", "unicode-mode")
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, NamedTuple
 
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import date_to_timestamp, zone_of
@@ -149,7 +150,7 @@ def _epoch(value: int, numeric: bool) -> Number:
 
 
 def _timestamp(name: str, value: int, numeric: bool) -> Number | None:
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     field = find_field(name)
     if is_timestamp_infinite(value):
         return _infinite(name, field, value > 0, _TIMESTAMP, numeric, False)
@@ -159,7 +160,7 @@ def _timestamp(name: str, value: int, numeric: bool) -> Number | None:
 
 
 def _timestamptz(ctx: EvalContext, name: str, value: int, numeric: bool) -> Number | None:
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     field = find_field(name)
     if is_timestamp_infinite(value):
         return _infinite(name, field, value > 0, _TIMESTAMPTZ, numeric, True)
@@ -191,7 +192,7 @@ def _time_field(field: str, micros: int) -> _Scaled | None:
 
 
 def _time(name: str, value: int, numeric: bool) -> Number:
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     field = find_field(name)
     found = _time_field(field, value)
     if found is None:
@@ -200,7 +201,7 @@ def _time(name: str, value: int, numeric: bool) -> Number:
 
 
 def _timetz(name: str, value: TimeTz, numeric: bool) -> Number:
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     field = find_field(name)
     found: _Scaled | None
     if field in _ZONE_FIELDS:
@@ -244,7 +245,7 @@ def _interval_field(field: str, value: Interval) -> _Scaled | None:
 
 
 def _interval(name: str, value: Interval, numeric: bool) -> Number | None:
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     field = find_field(name)
     found = _interval_field(field, value)
     if found is None:
@@ -255,10 +256,18 @@ def _interval(name: str, value: Interval, numeric: bool) -> Number | None:
     return _numeric(found) if numeric else _double(found)
 
 
+def _interval_18(name: str, value: Interval, numeric: bool) -> Number | None:
+    """From PostgreSQL 18 on, a negative interval has the quarters -1 to -4."""
+    if value.months < 0 and not value.infinity and find_field(ascii_lower(abridged(name))) == "quarter":
+        quarter = _Scaled(-(-value.months % MONTHS_PER_YEAR // 3) - 1)
+        return _numeric(quarter) if numeric else _double(quarter)
+    return _interval(name, value, numeric)
+
+
 @implements("extract_date")
 def extract_date(name: str, days: int) -> Decimal | None:
     """EXTRACT from a date."""
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     field = find_field(name)
     known = field in _KNOWN and field not in _CLOCK_FIELDS
     if is_date_infinite(days) and known:
@@ -293,3 +302,5 @@ _register("timestamptz", _timestamptz, context=True)
 _register("time", _time)
 _register("timetz", _timetz)
 _register("interval", _interval)
+implements("extract_interval_18")(lambda name, value: _interval_18(name, value, True))
+implements("interval_part_18")(lambda name, value: _interval_18(name, value, False))

@@ -26,6 +26,7 @@ from shardforge.sql.functions.datetime.template import (
     parse_template,
 )
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.base import reported_version
 from shardforge.sql.types.datetime.calendar import (
     END_DATE,
     END_TIMESTAMP,
@@ -40,12 +41,16 @@ from shardforge.sql.types.datetime.calendar import (
     month_days,
 )
 from shardforge.sql.types.datetime.text import apply_precision
+from shardforge.sql.types.datetime.timezone import abbreviation_offset, dynamic_offset_of_local
 from shardforge.sql.types.datetime.tokens import Problem, refusal
 from shardforge.sql.types.tokens import TokenPattern
 
 _SPACE = " \t\n\r\f\v"
-_INTEGER = TokenPattern(r"\s*+[+-]?\d+")
-_YEAR_WITH_COMMA = TokenPattern(r"\s*+([+-]?\d{1,4000}),([+-]?\d{1,3})")
+_INTEGER = TokenPattern(r"\s*+[+-]?\d+", re.ASCII)
+_YEAR_WITH_COMMA = TokenPattern(r"\s*+([+-]?\d{1,4000}),([+-]?\d{1,3})", re.ASCII)
+_LETTERS = re.compile("[A-Za-z]{1,10}")
+_ZONES_SINCE = 17
+"""The version of PostgreSQL from which TZ and OF are read."""
 _DIGITS_MAX = 4000
 """Python refuses to read many more."""
 _HINT = 'If your source string is not fixed-width, try using the "FM" modifier.'
@@ -92,7 +97,8 @@ def _recent_year(year: int) -> int:
 class _Reader:
     """Reads text by a template into `values`; a field read twice must agree with itself."""
 
-    def __init__(self, text: str, template: str, *, standard: bool) -> None:
+    def __init__(self, text: str, template: str, *, standard: bool, reads_zones: bool) -> None:
+        self.reads_zones = reads_zones
         self.text = text
         self.standard = standard
         self.nodes = parse_template(template)
@@ -101,6 +107,7 @@ class _Reader:
         self.convention = ""
         self.twelve_hour = False
         self.zone_sign = 0
+        self.abbreviation = ""
         self.skipped = 0
 
     def run(self) -> None:
@@ -191,14 +198,33 @@ class _Reader:
             backward = ROMAN[::-1]
             self.put("mm", 12 - self.word(node, backward), node)
         elif name in ("TZ", "OF"):
-            raise QueryError(f'formatting field "{node.text}" is only supported in to_char', "0A000")
+            self.whole_zone(node, position)
         elif name in ("TZH", "TZM"):
-            self.zone(node, position)
+            self.zone(node, position, name.lower())
         else:
             self.number(node, position)
 
-    def zone(self, node: TemplateNode, position: int) -> None:
-        if node.name == "TZM":
+    def whole_zone(self, node: TemplateNode, position: int) -> None:
+        """OF is an offset with or without minutes. TZ is the longest abbreviation that comes next, or an offset."""
+        if not self.reads_zones:
+            raise QueryError(f'formatting field "{node.text}" is only supported in to_char', "0A000")
+        letters = _LETTERS.match(self.text, self.at) if node.name == "TZ" else None
+        if letters is None:
+            self.zone(node, position, "tzh")
+            if self.text.startswith(":", self.at):
+                self.at += 1
+                self.put("tzm", self.integer(node, position, 2)[0], node)
+            return
+        starts = (letters[0][:length] for length in range(len(letters[0]), 0, -1))
+        self.abbreviation = next((start for start in starts if abbreviation_offset(start) is not None), "")
+        if not self.abbreviation:
+            rest = self.text[self.at : self.at + sliced.SMALL]
+            raise _invalid(f'invalid value "{rest}" for "{node.text}"', "Time zone abbreviation is not recognized.")
+        self.at += len(self.abbreviation)
+        self.zone_sign = 0
+
+    def zone(self, node: TemplateNode, position: int, part: str) -> None:
+        if part == "tzm":
             self.zone_sign = self.zone_sign or 1
         elif self.text[self.at] in "+- ":
             self.zone_sign = -1 if self.text[self.at] == "-" else 1
@@ -206,7 +232,7 @@ class _Reader:
         else:
             swallowed = self.skipped > 0 and self.text[self.at - 1] == "-"
             self.zone_sign = -1 if swallowed else 1
-        self.put(node.name.lower(), self.integer(node, position, 2)[0], node)
+        self.put(part, self.integer(node, position, 2)[0], node)
 
     def number(self, node: TemplateNode, position: int) -> None:
         name = node.name
@@ -310,9 +336,9 @@ class _Reader:
 class Reading:
     """A text read by a template, as a date, a time and perhaps a zone."""
 
-    def __init__(self, text: str, template: str, *, standard: bool = False) -> None:
+    def __init__(self, text: str, template: str, *, standard: bool = False, reads_zones: bool = False) -> None:
         """`standard`: the text must have all that the template has, exactly, and no more. Raises: 22007, 22008."""
-        reader = _Reader(text, template, standard=standard)
+        reader = _Reader(text, template, standard=standard, reads_zones=reads_zones)
         reader.run()
         self.text = text
         self.values = reader.values
@@ -324,6 +350,11 @@ class Reading:
         self._set_date()
         self._check()
         self.offset = self._zone_offset(reader.zone_sign)
+        meant = abbreviation_offset(reader.abbreviation) if reader.abbreviation and self.offset is None else None
+        if meant is not None:
+            self.offset = (
+                meant if isinstance(meant, int) else dynamic_offset_of_local(reader.abbreviation, meant, self.local())
+            )
 
     def _get(self, name: str) -> int:
         return self.values.get(name, 0)
@@ -442,10 +473,14 @@ class Reading:
         return self.days() * USECS_PER_DAY + seconds * USECS_PER_SECOND + self.micros
 
 
-@implements("to_date")
-def to_date(text: str, template: str) -> int:
+def _read(ctx: EvalContext, text: str, template: str) -> Reading:
+    return Reading(text, template, reads_zones=reported_version(ctx.settings) >= _ZONES_SINCE)
+
+
+@implements("to_date", context=True)
+def to_date(ctx: EvalContext, text: str, template: str) -> int:
     """A date read by a template."""
-    found = Reading(text, template)
+    found = _read(ctx, text, template)
     days = found.days()
     if not is_valid_julian(found.year, found.month) or not MIN_DATE <= days < END_DATE:
         raise QueryError(f'date out of range: "{text}"', "22008")
@@ -455,7 +490,7 @@ def to_date(text: str, template: str) -> int:
 @implements("to_timestamp", context=True)
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
     """A timestamptz read by a template, in the session's zone unless the text has an offset."""
-    found = Reading(text, template)
+    found = _read(ctx, text, template)
     local = found.local()
     offset = found.offset
     if offset is None:

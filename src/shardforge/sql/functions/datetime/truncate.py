@@ -5,6 +5,7 @@ Source: PostgreSQL 15, sections 9.9.2 and 9.9.3, and timestamp_age.
 
 from __future__ import annotations
 
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import (
@@ -78,14 +79,14 @@ def timestamp_trunc(name: str, value: int) -> int:
     """date_trunc of a timestamp."""
     if is_timestamp_infinite(value):
         return value
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     return checked_timestamp(truncate_local(find_unit(name), name, value, "timestamp without time zone"))
 
 
 def _truncate_in_zone(zone: Zone, name: str, value: int) -> int:
     if is_timestamp_infinite(value):
         return value
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     unit = find_unit(name)
     local = truncate_local(unit, name, local_of(zone, value), "timestamp with time zone")
     if unit in _STEPS and unit != "day":
@@ -110,7 +111,7 @@ def timestamptz_trunc_zone(name: str, value: int, zone: str) -> int:
 @implements("interval_trunc")
 def interval_trunc(name: str, value: Interval) -> Interval:
     """date_trunc of an interval."""
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     unit = find_unit(name)
     if unit in _STEPS:
         if value.infinity:

@@ -22,7 +22,7 @@ from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.values import Array, Jsonb, JsonTree
 
 _MISSING: Any = object()
-_INTEGER = re.compile(r"\s*[+-]?\d+")
+_INTEGER = re.compile(r"\s*[+-]?\d+", re.ASCII)
 
 
 def bad_parameter(message: str) -> QueryError:
@@ -290,7 +290,6 @@ def _number(value: Jsonb, type_text: str) -> Decimal:
     raise _cast_error(tree, type_text)
 
 
-@implements("jsonb_bool")
 def jsonb_bool(value: Jsonb) -> bool:
     """jsonb to boolean."""
     if isinstance(value.value, bool):
@@ -298,7 +297,6 @@ def jsonb_bool(value: Jsonb) -> bool:
     raise _cast_error(value.value, "boolean")
 
 
-@implements("jsonb_numeric")
 def jsonb_numeric(value: Jsonb) -> Decimal:
     """jsonb to numeric."""
     return _number(value, "numeric")
@@ -337,8 +335,16 @@ def _to_integer(bits: int, type_text: str) -> Callable[[Jsonb], int]:
     return call
 
 
-implements("jsonb_float4")(_through_text("float4", "real"))
-implements("jsonb_float8")(_through_text("float8", "double precision"))
-implements("jsonb_int2")(_to_integer(16, "smallint"))
-implements("jsonb_int4")(_to_integer(32, "integer"))
-implements("jsonb_int8")(_to_integer(64, "bigint"))
+def _cast(name: str, convert: Callable[[Jsonb], Any]) -> None:
+    """Register a cast, and its variant of PostgreSQL 18, which makes NULL of JSON's null."""
+    implements(name)(convert)
+    implements(f"{name}_18")(lambda value: None if value.value is None else convert(value))
+
+
+_cast("jsonb_bool", jsonb_bool)
+_cast("jsonb_numeric", jsonb_numeric)
+_cast("jsonb_float4", _through_text("float4", "real"))
+_cast("jsonb_float8", _through_text("float8", "double precision"))
+_cast("jsonb_int2", _to_integer(16, "smallint"))
+_cast("jsonb_int4", _to_integer(32, "integer"))
+_cast("jsonb_int8", _to_integer(64, "bigint"))

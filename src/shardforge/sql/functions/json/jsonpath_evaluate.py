@@ -408,7 +408,7 @@ class Evaluator:
                 NON_NUMERIC,
             )
         try:
-            value = float(shortened(item)) if "_" not in item else float("nan")
+            value = float(shortened(item)) if item.isascii() and "_" not in item else float("nan")
         except ValueError:
             value = float("nan")
         if value != value or abs(value) == float("inf"):

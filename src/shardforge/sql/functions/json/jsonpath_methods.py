@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Any, Final
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.sql.functions.json.jsonpath_datetime import Moment
 from shardforge.sql.types import oids
@@ -77,7 +78,7 @@ def _boolean(method: str, item: JsonTree, _args: Sequence[Decimal]) -> bool:
         return item
     text = _text(method, item, "boolean, string, or numeric")
     value = _read(text, oids.INT4 if isinstance(item, Decimal) else oids.BOOL)
-    if value is None or text != text.strip():
+    if value is None or text != text.strip(BLANKS):
         raise _invalid(method, text, oids.BOOL)
     return bool(value)
 

@@ -174,7 +174,8 @@ def _narrow(low: int, high: int, name: str) -> Callable[[int], int]:
 implements("i4toi2", "int82")(_narrow(INT2_MIN, INT2_MAX, "smallint"))
 implements("int84")(_narrow(INT4_MIN, INT4_MAX, "integer"))
 implements("i8tooid")(_narrow(0, 2**32 - 1, "OID"))
-implements("xid8toxid")(lambda value: value % 2**32)
+implements("xid8toxid", "wrap_to_oid")(lambda value: value % 2**32)
+implements("wrap_to_int4")(lambda value: value - 2**32 if value >= 2**31 else value)
 implements("i2toi4", "int28", "int48", "oidtoi8")(int)
 
 

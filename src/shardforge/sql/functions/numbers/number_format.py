@@ -369,7 +369,8 @@ def _ordinal(number: str) -> str:
     return {"1": "ST", "2": "ND", "3": "RD"}.get(number[-1:], "TH")
 
 
-def _roman(value: int) -> str:
+def roman(value: int) -> str:
+    """A number from 1 to 3999 in Roman numerals."""
     if not 1 <= value <= 3999:
         return "#" * 15
     out = []
@@ -412,7 +413,7 @@ def numeric_to_char(value: Decimal, form: str) -> str:
         return ""
     picture = parse_picture(form)
     if picture.roman:
-        return _Writer(picture, _roman(numeric_int4(value)), 0, "").write()
+        return _Writer(picture, roman(numeric_int4(value)), 0, "").write()
     if picture.exponent:
         return _scientific(value, picture.post) if value.is_finite() else _blanked(picture)
     if picture.shifted:
@@ -441,7 +442,7 @@ def _float_to_char(value: float, form: str, digits: int) -> str:
         return ""
     picture = parse_picture(form)
     if picture.roman:
-        number = _roman(round(value) if abs(value) < 4000 else 0)
+        number = roman(round(value) if abs(value) < 4000 else 0)
         return _Writer(picture, number, 0, "").write()
     if picture.exponent:
         if not math.isfinite(value):

@@ -6,20 +6,29 @@ Source: PostgreSQL 15, src/backend/utils/adt/formatting.c (NUM_numpart_from_char
 
 from __future__ import annotations
 
+import re
 from decimal import Decimal
+from functools import cache
+from itertools import takewhile
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
-from shardforge.sql.functions.numbers.number_format import Picture, parse_picture
+from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.numbers.number_format import Picture, parse_picture, roman
 from shardforge.sql.functions.numbers.numeric import numeric_mul
 from shardforge.sql.functions.numbers.numeric_math import numeric_power
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.base import invalid_input, reported_version
 from shardforge.sql.types.numeric import numeric_coercion, parse_numeric
 
 _DATA = "0123456789.,+-"
 _DIGITS = "0123456789"
+_BLANKS = re.compile(r"\s*+", re.ASCII)
+_NUMERAL = re.compile("[IVXLCDMivxlcdm]{1,15}")
+_ROMAN_SINCE = 18
+"""The version of PostgreSQL from which RN is read."""
 
 
 class _Reader:
@@ -126,12 +135,36 @@ class _Reader:
             self.sign = self._peek()
 
 
-@implements("numeric_to_number")
-def to_number(text: str, form: str) -> Decimal | None:
+def _from_roman(text: str) -> Decimal:
+    """The Roman numeral at the beginning of a text. Only its usual spelling is valid."""
+    if not text:
+        raise invalid_input("numeric", " ")
+    found = _NUMERAL.match(text, sliced.run_end(_BLANKS, text, 0))
+    value = None if found is None else _roman_values().get(found[0].upper())
+    if value is None:
+        raise QueryError("invalid Roman numeral", "22P02")
+    return Decimal(value)
+
+
+@cache
+def _roman_values() -> dict[str, int]:
+    return {roman(value): value for value in range(1, 4000)}
+
+
+@implements("numeric_to_number", context=True)
+def to_number(ctx: EvalContext, text: str, form: str) -> Decimal | None:
     """to_number(text, text)."""
     if not form:
         return None
     picture = parse_picture(form)
+    if picture.roman and reported_version(ctx.settings) >= _ROMAN_SINCE:
+        keywords = [node.upper() for node, is_keyword in picture.nodes if is_keyword]
+        if keywords.count("RN") > 1:
+            raise QueryError('cannot use "RN" twice', "42601")
+        if not {"RN", "FM", "9"} >= set(keywords):
+            raise QueryError('"RN" is incompatible with other formats', "42601")
+        literals = takewhile(lambda node: node[0].upper() != "RN", picture.nodes)
+        return _from_roman(text[sum(not is_keyword for _, is_keyword in literals) :])
     if picture.exponent or picture.roman:
         keyword = "EEEE" if picture.exponent else "RN"
         raise QueryError(f'"{keyword}" not supported for input', "0A000")

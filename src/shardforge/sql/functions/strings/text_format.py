@@ -11,7 +11,7 @@ from functools import cache, lru_cache
 from operator import length_hint
 from typing import Any
 
-from shardforge.encoding.letters import folded
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import STRETCH
@@ -168,7 +168,7 @@ def textanycat(arg_types: tuple[int, ...], result_type: int) -> Callable[..., st
 
 # ---------------------------------------------------------------- format
 
-_SPECIFIER = re.compile(r"%(?:(%)|(?:(\d+)\$)?(-*)(?:(\d+)|\*(?:(\d+)\$)?()|)(.)?)", re.DOTALL)
+_SPECIFIER = re.compile(r"%(?:(%)|(?:(\d+)\$)?(-*)(?:(\d+)|\*(?:(\d+)\$)?()|)(.)?)", re.DOTALL | re.ASCII)
 _LONG_SPECIFIER = TokenPattern(_SPECIFIER.pattern, re.DOTALL)
 
 
@@ -308,7 +308,7 @@ def _identifier_part(text: str, at: int, *, after_dot: bool) -> tuple[str, int]:
         return part, end
     end = sliced.run_end(_IDENTIFIER, text, at)
     if end > at and text[at] not in "0123456789$":
-        return folded(text[at:end]), end
+        return sliced.changed(text[at:end], ascii_lower), end
     if after_dot:
         raise _invalid_identifier(text, 'No valid identifier after ".".')
     if text[at : at + 1] == ".":

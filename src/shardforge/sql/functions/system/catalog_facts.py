@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.encoding.keys import is_shape
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import abridged
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
@@ -43,7 +44,7 @@ _OF_COLUMN: Final = {
 @implements("pg_indexam_has_property")
 def pg_indexam_has_property(method: int, name: str) -> bool | None:
     """Whether indexes of a method can do something."""
-    found = _OF_METHOD.get(abridged(name).lower())
+    found = _OF_METHOD.get(ascii_lower(abridged(name)))
     return None if found is None or method not in _METHODS else _METHODS[method] in found
 
 
@@ -51,7 +52,7 @@ def pg_indexam_has_property(method: int, name: str) -> bool | None:
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
     """Whether an index can do something."""
     index = context.catalog.index_by_id(oid)
-    found = _OF_INDEX.get(abridged(name).lower())
+    found = _OF_INDEX.get(ascii_lower(abridged(name)))
     return None if found is None or index is None else index.method in found
 
 
@@ -61,7 +62,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     index = context.catalog.index_by_id(oid)
     if index is None or not 1 <= column <= len(index.columns) + len(index.include):
         return None
-    name = abridged(name).lower()
+    name = ascii_lower(abridged(name))
     if column > len(index.columns):  # an included one has no order, and can be returned
         return name == "returnable" if name in _OF_COLUMN else None
     part, ordered = index.columns[column - 1], index.method == "btree"

@@ -77,8 +77,8 @@ def tid_at_most(low: Tid, high: Tid) -> bool:
 
 
 implements("xid_age", "mxid_age")(lambda xid: 0)
-implements("xideqint4")(operator.eq)
-implements("xidneqint4")(operator.ne)
+implements("xideqint4(xid,integer)")(lambda xid, number: xid == number % 2**32)
+implements("xidneqint4(xid,integer)")(lambda xid, number: xid != number % 2**32)
 implements("tideq")(operator.eq)
 implements("tidne")(operator.ne)
 implements("tidgt")(lambda high, low: tid_less(low, high))

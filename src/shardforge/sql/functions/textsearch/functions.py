@@ -38,7 +38,7 @@ from shardforge.sql.types.textsearch import (
     read_query,
     vector_of,
 )
-from shardforge.sql.types.tokens import TokenPattern, group_of
+from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
 from shardforge.sql.types.values import Array, Jsonb
 
 _STOP: Final = Word("")
@@ -296,8 +296,8 @@ def phraseto_tsquery(config: Configuration, text: str) -> str:
     return _finished(_joined(_words(config, text), "<>"))
 
 
-_WEB_OR: Final = TokenPattern(r"[\s!&|()<]*+[oO][rR](?=[^\w-]\s*+\S)")
-_WEB_OPERAND: Final = TokenPattern(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|([^\s"][^\s"!&|()<:]*+))')
+_WEB_OR: Final = TokenPattern(with_wide_blanks(r"[\s!&|()<]*+[oO][rR](?=[^\w-]\s*+\S)"))
+_WEB_OPERAND: Final = TokenPattern(with_wide_blanks(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|([^\s"][^\s"!&|()<:]*+))'))
 """Signs that mean something in a tsquery end a word, and count as blanks."""
 _NEGATIONS_MAX: Final = 32
 

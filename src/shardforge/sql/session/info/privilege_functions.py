@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Protocol
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
@@ -65,14 +66,14 @@ _NEVER_MADE: Final = {"server": "server", "foreign_data_wrapper": "foreign-data 
 
 def _listed(text: str) -> Iterator[str]:
     """The words of a comma-separated list."""
-    return (abridged(part.strip()) for part in sliced.split(text, ","))
+    return (abridged(part.strip(BLANKS)) for part in sliced.split(text, ","))
 
 
 def _wanted(kind: str, text: str) -> Wanted:
     """The rights of a comma-separated list. Raises: 22023."""
     found = set()
     for part in _listed(text):
-        word = part.upper()
+        word = part.upper() if part.isascii() else part
         name = word.removesuffix(" WITH GRANT OPTION")
         if (kind, name) == ("table", "RULE"):  # nobody has this right of old releases, but tools still ask
             continue
@@ -224,7 +225,7 @@ def has_role(catalog: CatalogSnapshot, role: str | int, other: str | int, text: 
         return None
     found = False
     for part in _listed(text):
-        word = part.upper()
+        word = part.upper() if part.isascii() else part
         name, _, option = word.partition(" WITH ")
         if name not in ("MEMBER", "USAGE", "SET") or option not in ("", "GRANT OPTION", "ADMIN OPTION"):
             raise QueryError(f'unrecognized privilege type: "{part}"', "22023")

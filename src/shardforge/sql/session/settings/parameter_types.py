@@ -15,8 +15,10 @@ from shardforge.sql.pgdata import SettingRow
 _MEMORY: Final = {"TB": 1 << 40, "GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10, "B": 1}
 _TIME: Final = {"d": 86_400_000_000, "h": 3_600_000_000, "min": 60_000_000, "s": 1_000_000, "ms": 1000, "us": 1}
 _BLOCK: Final = "8kB"
-_NUMBER: Final = re.compile(r"\s*([-+]?(?:0[xX][0-9a-fA-F]+|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?))\s*([a-zA-Z]*)\s*")
-_OCTAL: Final = re.compile(r"[-+]?0\d+")
+_NUMBER: Final = re.compile(
+    r"\s*([-+]?(?:0[xX][0-9a-fA-F]+|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?))\s*([a-zA-Z]*)\s*", re.ASCII
+)
+_OCTAL: Final = re.compile(r"[-+]?0\d+", re.ASCII)
 _OTHER_SPELLINGS: Final = {"debug": "debug2", "info": "info"}
 """Levels of messages that are accepted, but not listed."""
 

@@ -16,6 +16,7 @@ from functools import lru_cache
 
 from shardforge.config.live import SYSTEM_KEYS
 from shardforge.config.sections import Config, value_of
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
@@ -53,7 +54,7 @@ class Parameter:
 
 def _text_search(value: str) -> str:
     """The name of a configuration, with its schema if PostgreSQL has it: no catalog is at hand to look for others."""
-    bare = value.strip().lower().removeprefix("pg_catalog.")
+    bare = value.strip(BLANKS).lower().removeprefix("pg_catalog.")
     return f"pg_catalog.{bare}" if bare in CONFIGURATIONS else value
 
 
@@ -83,7 +84,7 @@ def _like_postgresql(name: str, default: str) -> Parameter:
 @lru_cache(maxsize=64)  # every SET reads all timeouts again
 def milliseconds(value: str) -> int:
     """Milliseconds of a kept time value such as "30s"."""
-    match = re.fullmatch(r"(\d+)(ms|s|min|h|d)?", value)
+    match = re.fullmatch(r"(\d+)(ms|s|min|h|d)?", value, re.ASCII)
     assert match is not None, "normalized when it was set"
     return int(match[1]) * _TIME_UNITS_MS[match[2] or "ms"]
 
@@ -104,7 +105,7 @@ def _table_method(value: str) -> str:
 
 
 def _membership_options(value: str) -> str:
-    if value and not {word.strip() for word in value.lower().split(",", 2)} <= {"inherit", "set"}:
+    if value and not {word.strip(BLANKS) for word in value.lower().split(",", 2)} <= {"inherit", "set"}:
         raise ValueError
     return value
 
@@ -133,7 +134,7 @@ def _integer(low: int, high: int) -> Callable[[str], str]:
     return normalize
 
 
-_INTERVAL = re.compile(r"interval\s*'([^']*)'", re.IGNORECASE)
+_INTERVAL = re.compile(r"interval\s*'([^']*)'", re.IGNORECASE | re.ASCII)
 
 
 def _real(low: float, high: float) -> Callable[[str], str]:
@@ -167,7 +168,7 @@ def date_style(value: str, current: str) -> str:
     """The setting after SET DateStyle = `value`, which is a style, an order of day and month, or both."""
     styles: set[str] = set()
     orders: set[str] = set()
-    for word in (abridged(part.strip()).lower() for part in sliced.split(value, ",")):
+    for word in (abridged(part.strip(BLANKS)).lower() for part in sliced.split(value, ",")):
         if word == "default":
             word_style, word_order = "ISO", "MDY"
         else:
@@ -198,7 +199,7 @@ def _encoding(value: str) -> str:
 
 
 def _past(value: str) -> str:
-    text = value.strip()
+    text = value.strip(BLANKS)
     if text.startswith("-"):
         try:
             span = parse_interval(text)
@@ -206,7 +207,7 @@ def _past(value: str) -> str:
             raise ValueError(text) from error
         if timestamp_pl_interval(0, span) >= 0:
             raise ValueError(text)
-    elif text and not re.match(r"\d{4,}-\d", text):
+    elif text and not re.match(r"\d{4,}-\d", text, re.ASCII):
         raise ValueError(text)  # 'now' and similar words mean something else each time
     return text
 
@@ -221,7 +222,7 @@ def _commit_key(value: str) -> str:
 
 
 def _planner_off(value: str) -> str:
-    names = sorted({name.strip().lower() for name in value.split(",")} - {""})
+    names = sorted({name.strip(BLANKS).lower() for name in value.split(",")} - {""})
     if names != ["all"] and not SWITCHES.issuperset(names):
         raise ValueError
     return ",".join(names)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
+from shardforge.encoding.letters import BLANKS, ascii_lower
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import unbroken, yield_point
@@ -42,7 +43,7 @@ def _names(text: str) -> Iterator[str]:
         else:
             end = text.find(",", at)
             end = len(text) if end < 0 else end
-            name = abridged(text[at:end].strip()).lower()
+            name = ascii_lower(abridged(text[at:end].strip(BLANKS)))
         if name:
             yield name
         at = end + 1

@@ -152,9 +152,8 @@ class Printer:
         if term.kind is Kind.CONSTANT and source == target and not domain:
             return Term(f"{term.core}::{name}", Kind.CALL)
         text = self.operand(term, Kind.OPEN) if self.style.pretty else f"({term.text})"
-        by_function = typmod >= 0 or (
-            source != target and pathway(target, source, Coercion.EXPLICIT).kind == "function"
-        )
+        way = pathway(target, source, Coercion.EXPLICIT)
+        by_function = typmod >= 0 or (way.kind == "function" and not way.is_binary)
         kind = Kind.CALL if by_function and not domain else Kind.CLOSED if term.is_closed else Kind.OPEN
         return Term(f"{text}::{name}", kind, domain=domain)
 

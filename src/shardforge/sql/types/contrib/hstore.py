@@ -29,9 +29,9 @@ Hstore: TypeAlias = Sequence[tuple[str, str | None]]
 """The pairs are `frozen`, in the order of the keys of jsonb."""
 
 _QUOTED: Final = r'"((?:[^"\\]++|\\.)*)"'
-_KEY: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s=\\]|\\.)(?:[^\s=\\]++|\\.)*))\s*", re.DOTALL)
-_VALUE: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s,\\]|\\.)(?:[^\s,\\]++|\\.)*))\s*", re.DOTALL)
-_SPACE: Final = re.compile(r"\s*+")
+_KEY: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s=\\]|\\.)(?:[^\s=\\]++|\\.)*))\s*", re.DOTALL | re.ASCII)
+_VALUE: Final = TokenPattern(rf"\s*(?:{_QUOTED}|((?:[^\s,\\]|\\.)(?:[^\s,\\]++|\\.)*))\s*", re.DOTALL | re.ASCII)
+_SPACE: Final = re.compile(r"\s*+", re.ASCII)
 _ESCAPE: Final = TokenPattern(r"\\(.)", re.DOTALL)
 _NUMBER: Final = struct.Struct("!i")
 

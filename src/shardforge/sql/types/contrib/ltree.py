@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge.encoding.letters import without_newer
+from shardforge.encoding.letters import WIDE_BLANKS, without_newer
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -24,9 +24,9 @@ from shardforge.sql.types.tokens import check_short
 
 LABELS_MAX: Final = 65535
 _PATH: Final = re.compile(r"[\w.]*+")
-_LEVEL: Final = re.compile(r"(?:(\*)|(!?)(\w+[@%*]*(?:\|\w+[@%*]*)*))(?:\{(\d*)(,?)(\d*)\})?")
+_LEVEL: Final = re.compile(r"(?:(\*)|(!?)(\w+[@%*]*(?:\|\w+[@%*]*)*))(?:\{([0-9]*)(,?)([0-9]*)\})?")
 _LABEL: Final = r"[^.]+\."
-_TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(\w+)([@%*]*))")
+_TOKEN: Final = re.compile(rf"[{WIDE_BLANKS}]*(?:([&|!()])|(\w+)([@%*]*))")
 
 
 # ---------------------------------------------------------------- paths
@@ -119,7 +119,7 @@ def text_query(text: str, token: re.Pattern[str] = _TOKEN) -> tuple[Any, ...]:
     """`a & (b | !c)` as a tree: ('word', name, modifiers), ('!', x), ('&', x, y), ('|', x, y). Raises: 42601."""
     check_short(text, "the query")
     tokens: deque[tuple[Any, ...]] = deque()
-    at, end = 0, len(text.rstrip())
+    at, end = 0, len(text.rstrip(WIDE_BLANKS))
     while at < end:
         yield_point()
         found = token.match(text, at)

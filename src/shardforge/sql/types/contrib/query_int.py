@@ -17,7 +17,7 @@ from shardforge.sql.types.contrib.ltree import shown, text_query
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import check_short
 
-_TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(-?(?:0|[1-9][0-9]{0,9}))())")
+_TOKEN: Final = re.compile(r"\s*(?:([&|!()])|(-?(?:0|[1-9][0-9]{0,9}))())", re.ASCII)
 _NUMBER: Final = re.compile(r"-?[0-9]+")
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Output, TypeSettings, bad_binary, cut_short, plain
@@ -57,7 +58,7 @@ class VectorType:
             raise QueryError(f"{self.name} cannot have more than {DIMENSIONS_MAX} dimensions", "54000")
         if not np.isfinite(found).all():
             at = int(np.argmin(np.isfinite(found)))
-            word = words[at].strip() if words else f"{singles[at]:g}"
+            word = words[at].strip(BLANKS) if words else f"{singles[at]:g}"
             if not word[-1].isalpha():
                 raise QueryError(f'"{word}" is out of range for type {self.name}', "22003")
             raise data_error(f"{'NaN' if np.isnan(found[at]) else 'infinite value'} not allowed in {self.name}")
@@ -85,7 +86,7 @@ class VectorType:
         def malformed(detail: str = "") -> QueryError:
             return QueryError(f'invalid input syntax for type {self.name}: "{text}"', "22P02", detail=detail)
 
-        inside = text.strip()
+        inside = text.strip(BLANKS)
         if not inside.startswith("["):
             raise malformed('Vector contents must start with "[".')
         end = inside.find("]")
@@ -93,7 +94,7 @@ class VectorType:
             raise malformed()
         if inside[end + 1 :]:
             raise malformed("Junk after closing right brace.")
-        words = inside[1:end].split(",") if inside[1:end].strip() else []
+        words = inside[1:end].split(",") if inside[1:end].strip(BLANKS) else []
         try:
             return self.vector_of([float(word) for word in words], words)
         except ValueError:

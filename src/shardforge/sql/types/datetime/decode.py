@@ -39,7 +39,7 @@ DATE = frozenset(("year", "month", "day"))
 ALL_SECONDS = frozenset(("second", "subsecond"))
 TIME = frozenset(("hour", "minute")) | ALL_SECONDS
 _NOTHING: frozenset[str] = frozenset()
-_LEADING_INT = re.compile(r"[+-]?\d+")
+_LEADING_INT = re.compile(r"[+-]?\d+", re.ASCII)
 
 Clock = Callable[[], int]
 """Answers the transaction's start in UTC microseconds; refuses when there is no clock."""
@@ -58,7 +58,7 @@ def leading_integer(text: str, overflow: Problem = Problem.FIELD_OVERFLOW, bits:
 
 def fraction_micros(text: str) -> int:
     """Microseconds of a fraction such as `.25`, rounded as C's rint does."""
-    if not re.fullmatch(r"\.\d*", text):
+    if not re.fullmatch(r"\.\d*", text, re.ASCII):
         raise bad_format()
     if text == ".":
         return 0
@@ -72,7 +72,7 @@ def decode_offset(text: str) -> int:
     hours, rest = leading_integer(text[1:], Problem.ZONE_OVERFLOW)
     minutes = seconds = 0
     if rest.startswith(":"):
-        match = re.match(r":(\d*)(?::(\d*))?", rest)
+        match = re.match(r":(\d*)(?::(\d*))?", rest, re.ASCII)
         assert match is not None, "it begins with a colon"
         minutes, seconds, rest = int(match[1] or 0), int(match[2] or 0), rest[match.end() :]
     elif not rest and len(text) > 3:
@@ -224,7 +224,7 @@ class _Decoder:
         return self._concatenated(text[:at], seen) | {"zone"}
 
     def _delimited_date(self, text: str) -> frozenset[str]:
-        parts = re.findall(r"\d+|[a-z]+", text)
+        parts = re.findall(r"\d+|[a-z]+", text, re.ASCII)
         if not text[-2:].strip("-/."):
             raise bad_format()
         seen = set(self.out.seen)

@@ -220,7 +220,7 @@ def _clock_micros(kind: FieldKind, text: str, fields: int) -> int | None:
     return -value if signed and text[0] == "-" else value
 
 
-_NUMBER = re.compile(r"([+-]?\d*)(.*)", re.DOTALL)
+_NUMBER = re.compile(r"([+-]?\d*)(.*)", re.DOTALL | re.ASCII)
 
 
 def _add_number(total: _Sum, text: str, unit: str, *, negative: bool) -> tuple[frozenset[str], str]:
@@ -233,7 +233,7 @@ def _add_number(total: _Sum, text: str, unit: str, *, negative: bool) -> tuple[f
         raise field_overflow()
     fraction = 0.0
     if rest.startswith("-"):
-        months = re.fullmatch(r"-(\d*)", rest)
+        months = re.fullmatch(r"-(\d*)", rest, re.ASCII)
         if months is None:
             raise bad_format()
         extra = int(months[1] or 0)
@@ -242,7 +242,7 @@ def _add_number(total: _Sum, text: str, unit: str, *, negative: bool) -> tuple[f
         value = value * MONTHS_PER_YEAR + (-extra if text[0] == "-" else extra)
         unit = "month"
     elif rest.startswith("."):
-        if not re.fullmatch(r"\.\d*", rest):
+        if not re.fullmatch(r"\.\d*", rest, re.ASCII):
             raise bad_format()
         fraction = float("0" + rest)
         if text[0] == "-":
@@ -274,7 +274,7 @@ def _add_calendar(total: _Sum, value: int, fraction: float, unit: str) -> None:
 
 # ISO 8601 -----------------------------------------------------------------------------------------
 
-_ISO_NUMBER = re.compile(r"-?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?")
+_ISO_NUMBER = re.compile(r"-?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 
 
 class _IsoReader:

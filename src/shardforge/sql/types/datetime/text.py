@@ -78,7 +78,8 @@ def _style(settings: Settings) -> tuple[str, str]:
 
 _ISO = re.compile(
     r"(\d{4})-(\d\d)-(\d\d)"
-    r"(?:[ T](\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,6}))?)?(?:([+-]\d\d)(?::?(\d\d))?|(Z))?)?"
+    r"(?:[ T](\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,6}))?)?(?:([+-]\d\d)(?::?(\d\d))?|(Z))?)?",
+    re.ASCII,
 )
 
 
@@ -231,7 +232,7 @@ def _in_range(found: Decoded, offset: int, text: str) -> int:
     return value
 
 
-_ISO_TIME = re.compile(r"([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{1,6}))?)?")
+_ISO_TIME = re.compile(r"([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{1,6}))?)?", re.ASCII)
 
 
 def time_input(settings: Settings) -> Callable[[str], int]:

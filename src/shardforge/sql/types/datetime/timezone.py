@@ -18,6 +18,7 @@ import zoneinfo
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol
 
+from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import QueryError
 from shardforge.sql.types.datetime.calendar import USECS_PER_DAY, days_of
 from shardforge.sql.types.datetime.timezone_abbreviations import DYNAMIC, FIXED
@@ -136,13 +137,13 @@ def find_zone(name: str) -> Zone | None:
         return None
     if name.upper() in ("UTC", "GMT"):
         return FixedZone(name.upper(), 0, name.upper())
-    known = zone_names().get(name.lower())
+    known = zone_names().get(ascii_lower(name))
     if known is not None:
         return NamedZone(known, zoneinfo.ZoneInfo.from_file(io.BytesIO(_zone_file(known)), known))
     return _posix_zone(name.upper())
 
 
-_POSIX = re.compile(r"(<[^>]*>|[^\d,+\-<>]*)([+-]?\d{1,3})(?::(\d{1,2}))?(?::(\d{1,2}))?(.*)", re.DOTALL)
+_POSIX = re.compile(r"(<[^>]*>|[^\d,+\-<>]*)([+-]?\d{1,3})(?::(\d{1,2}))?(?::(\d{1,2}))?(.*)", re.DOTALL | re.ASCII)
 
 
 def _posix_zone(spec: str) -> Zone | None:
@@ -172,7 +173,7 @@ def _footer_only(offset: int, footer: str) -> bytes:
     return header + body + header + body + b"\n" + footer.encode("ascii") + b"\n"
 
 
-_NUMBER = re.compile(r"\s*[+-]?(\d++\.?\d*+|\.\d++)(e[+-]?\d+)?", re.IGNORECASE)
+_NUMBER = re.compile(r"\s*[+-]?(\d++\.?\d*+|\.\d++)(e[+-]?\d+)?", re.IGNORECASE | re.ASCII)
 
 
 @functools.lru_cache(maxsize=256)
@@ -239,10 +240,10 @@ def abbreviation_offset(abbreviation: str) -> int | Zone | None:
     """Seconds east for a fixed abbreviation, the zone behind a changing one, None for no abbreviation."""
     if len(abbreviation) > _NAME_MAX:
         return None
-    fixed = FIXED.get(abbreviation.lower())
+    fixed = FIXED.get(ascii_lower(abbreviation))
     if fixed is not None:
         return fixed[0]
-    zone = DYNAMIC.get(abbreviation.lower())
+    zone = DYNAMIC.get(ascii_lower(abbreviation))
     return None if zone is None else require_zone(zone)
 
 

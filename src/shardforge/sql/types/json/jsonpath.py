@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 from shardforge.encoding.json_texts import json_string as quote
+from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen, in_a_row
@@ -93,7 +94,7 @@ _TOKEN = TokenPattern(
     |(?P<string>"(?:[^"\\]++|\\.)*")
     |(?P<operator>\*\*|&&|\|\||==|<>|!=|<=|>=|[?%$.\[\]{}()!<>@\#,*:\-+/=|&])
     |(?P<name>(?:[^\s?%$.\[\]{}()|&!=<>@\#,*:\-+/\\"]++|\\u\{[0-9a-fA-F]++\}|\\.)+)""",
-    re.VERBOSE | re.DOTALL,
+    re.VERBOSE | re.DOTALL | re.ASCII,
 )
 _ESCAPE = TokenPattern(r"\\(?:u\{([0-9a-fA-F]{1,6})\}|u([0-9a-fA-F]{4})|x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
@@ -152,7 +153,7 @@ def _tokens(text: str) -> list[Token]:
         kind, written = str(match.lastgroup), text[match.start() : at]
         if kind == "space":
             continue
-        if kind == "number" and re.match(r"[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\\"]", text[at : at + 1]):
+        if kind == "number" and re.match(r"[^\s?%$.\[\]{}()|&!=<>@#,*:\-+/\\\"]", text[at : at + 1], re.ASCII):
             raise _error(abridged(text[match.start() : at + 1]), "trailing junk after numeric literal")
         value = written
         if kind in ("string", "variable"):
@@ -492,7 +493,7 @@ def _number(text: str) -> Decimal:
 
 def parse_path(text: str) -> JsonPath:
     """Reads a path; 42601 where its grammar fails."""
-    if all(map(str.isspace, sliced.slices(text, sliced.SMALL))):
+    if not any(piece.strip(BLANKS) for piece in sliced.slices(text, sliced.SMALL)):
         raise QueryError(f'invalid input syntax for type jsonpath: "{abridged(text)}"', "22P02")
     try:
         return _Parser(text).path()

@@ -16,7 +16,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.text import Node, members_in, scan, too_deep
 from shardforge.sql.types.json.windows import SPACE, Reader, reader
 
-_SCALAR: Final = re.compile(r"[^\s,\]}]*+")
+_SCALAR: Final = re.compile(r"[^\s,\]}]*+", re.ASCII)
 _KINDS: Final = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
 
 
