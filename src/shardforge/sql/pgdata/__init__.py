@@ -431,13 +431,9 @@ def _changed_in_18() -> dict[int, ProcRow]:
     return dict(enumerate(rows, start=FROM_OID + 1))
 
 
-def variant_in(row: ProcRow, version: int) -> ProcRow:
-    """A function as a database that reports this version runs it."""
-    if version >= 18:
-        for oid, changed in _changed_in_18().items():
-            if changed.oid == row.oid:
-                return _unlisted()[oid]
-    return row
+def variant_of_18(row: ProcRow) -> ProcRow | None:
+    """The function as PostgreSQL 18 runs it, if that gives other answers."""
+    return next((_unlisted()[oid] for oid, changed in _changed_in_18().items() if changed.oid == row.oid), None)
 
 
 def listed_as(oid: int) -> int:

@@ -140,7 +140,8 @@ def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], locati
 
 def in_version(shared: Shared, row: pgdata.ProcRow) -> pgdata.ProcRow:
     """The variant of a function for the version of PostgreSQL that the database reports."""
-    return row if shared.catalog is None else pgdata.variant_in(row, shared.catalog.database.postgresql_version)
+    variant = pgdata.variant_of_18(row)
+    return variant if variant is not None and shared.catalog.database.postgresql_version >= 18 else row
 
 
 _implemented: set[int] = set()
