@@ -412,7 +412,8 @@ def proc_by_oid(oid: int) -> ProcRow | None:
 
 @cache
 def _unlisted() -> dict[int, ProcRow]:
-    rows = [row._replace(oid=oid, prosrc=f"{row.prosrc}_18") for oid, row in _changed_in_18().items()]
+    changed = [row for row in map(proc_by_oid, variants_of_18()) if row is not None]
+    rows = [row._replace(oid=variants_of_18()[row.oid], prosrc=f"{row.prosrc}_18") for row in changed]
     for oid, name, source, target in ((TO_OID, "oid", 23, 26), (FROM_OID, "int4", 26, 23)):
         rows.append(
             ProcRow(
@@ -423,23 +424,12 @@ def _unlisted() -> dict[int, ProcRow]:
 
 
 @cache
-def _changed_in_18() -> dict[int, ProcRow]:
-    """The functions to which 18 gives other answers, by the oids of these variants."""
+def variants_of_18() -> dict[int, int]:
+    """The functions to which PostgreSQL 18 gives other answers, each with the oid of that variant."""
     rows = [row for name in ("extract", "date_part") for row in procs_named(name) if row.proargtypes[1:] == (1186,)]
     for name in ("bool", "numeric", "int2", "int4", "int8", "float4", "float8"):
         rows += [row for row in procs_named(name) if row.prosrc == f"jsonb_{name}"]
-    return dict(enumerate(rows, start=FROM_OID + 1))
-
-
-def variant_of_18(row: ProcRow) -> ProcRow | None:
-    """The function as PostgreSQL 18 runs it, if that gives other answers."""
-    return next((_unlisted()[oid] for oid, changed in _changed_in_18().items() if changed.oid == row.oid), None)
-
-
-def listed_as(oid: int) -> int:
-    """The oid under which the catalog has a function."""
-    row = _changed_in_18().get(oid) if oid in UNLISTED_OIDS else None
-    return oid if row is None else row.oid
+    return {row.oid: oid for oid, row in enumerate(rows, start=FROM_OID + 1)}
 
 
 def procs_named(name: str, sources: frozenset[str] = CORE) -> tuple[ProcRow, ...]:

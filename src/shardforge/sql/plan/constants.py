@@ -60,7 +60,7 @@ def _function(call: tree.Call) -> Callable[..., Any] | None:
     """What computes the call from its arguments alone, and in no time; None where that is not so."""
     if call.volatile != "i" or call.retset or call.spread or call.proc >= FIRST_USER_OID or call.type not in _SMALL:
         return None
-    return _quick_function(call.proc, tuple(arg.type for arg in call.args), call.type)
+    return _quick_function(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
 
 
 @cache

@@ -81,7 +81,7 @@ def is_cast(expression: tree.Expression) -> bool:
     if expression.proc in (pgdata.TO_OID, pgdata.FROM_OID):
         return True
     row = pgdata.casts().get((expression.args[0].type, expression.type))
-    return row is not None and row.castfunc == pgdata.listed_as(expression.proc) and row.castfunc != 0
+    return row is not None and row.castfunc == expression.proc and row.castfunc != 0
 
 
 def cast_argument(expression: tree.Expression) -> tree.Expression:

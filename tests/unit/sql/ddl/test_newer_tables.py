@@ -35,3 +35,23 @@ async def test_the_old_row_is_refused_where_rules_hold() -> None:
         session = session_of(node)
         await run_script(session, "CREATE TABLE t (a int); CREATE RULE r AS ON UPDATE TO t DO ALSO NOTIFY changed")
         assert (await failure(session, "UPDATE t SET a = 1 RETURNING old.a")).sqlstate == "0A000"
+
+
+async def test_inputs_follow_the_reported_version_and_indexes_stay_in_use() -> None:
+    newer = (
+        "SELECT '1_000'::int",
+        "SELECT j::int FROM (VALUES ('null'::jsonb)) v (j)",
+        "SELECT to_timestamp('2024 EST', 'YYYY TZ')",
+        "SELECT to_number('X', 'RN')",
+    )
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE docs (id int PRIMARY KEY, j jsonb, span interval)")
+        await run(session, "CREATE INDEX by_n ON docs (((j -> 'n')::int))")
+        await run(session, "INSERT INTO docs VALUES (1, '{}', '-5 months')")
+        for version, quarter in ((15, 0), (18, -2), (15, 0)):
+            await run(session, f"ALTER DATABASE shardforge SET shardforge.postgresql_version = {version}")
+            for sql in newer:
+                await (run if version == 18 else failure)(session, sql)
+            assert await run(session, f"SELECT id FROM docs WHERE extract(quarter FROM span) = {quarter}") == [(1,)]
+            assert "by_n" in str(await run(session, "EXPLAIN SELECT id FROM docs WHERE (j -> 'n')::int = 4"))

@@ -19,9 +19,9 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_to_target,
     coerce_type,
     field_of,
-    in_version,
     require_implementation,
     type_name,
+    variant_of,
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
 from shardforge.sql.bind.expressions.collation import COLLATION_FOR
@@ -289,7 +289,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
     if row.proretset:
         check_set_returning(scope, location)
     return Call(
-        in_version(scope.shared, row).oid,
+        row.oid,
         args,
         result,
         -1,
@@ -299,6 +299,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
         row.proname,
         spread=arguments.variadic and row.provariadic == oids.ANY,
         variadic=row.oid >= FIRST_USER_OID and (arguments.variadic or row.provariadic != 0),
+        variant=variant_of(scope.shared, row),
     )
 
 

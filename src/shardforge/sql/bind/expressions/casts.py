@@ -46,6 +46,7 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
@@ -135,13 +136,17 @@ def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], locati
     row = pgdata.proc_by_oid(oid)
     assert row is not None, f"pg_proc has {oid}"
     require_implementation(shared, row, location)
-    return Call(oid, args, row.prorettype, -1, row.proretset, row.provolatile, row.proisstrict, row.proname)
+    variant = variant_of(shared, row)
+    return Call(
+        oid, args, row.prorettype, -1, row.proretset, row.provolatile, row.proisstrict, row.proname, variant=variant
+    )
 
 
-def in_version(shared: Shared, row: pgdata.ProcRow) -> pgdata.ProcRow:
-    """The variant of a function for the version of PostgreSQL that the database reports."""
-    variant = pgdata.variant_of_18(row)
-    return variant if variant is not None and shared.catalog.database.postgresql_version >= 18 else row
+def variant_of(shared: Shared, row: pgdata.ProcRow) -> int:
+    """`Call.variant` for a function: 0 unless the version that the database reports gives other answers."""
+    variant = pgdata.variants_of_18().get(row.oid, 0)
+    catalog: CatalogSnapshot | None = shared.catalog
+    return variant if variant and catalog is not None and catalog.database.postgresql_version >= 18 else 0
 
 
 _implemented: set[int] = set()
@@ -330,7 +335,6 @@ def _by_function(
 ) -> Expression:
     row = pgdata.proc_by_oid(function)
     assert row is not None, f"pg_proc has {function}"
-    row = in_version(scope.shared, row)
     args: list[Expression] = [expression]
     if row.pronargs >= 2:
         args.append(Const(typmod, oids.INT4))
@@ -339,7 +343,7 @@ def _by_function(
     folded = None if scope.shared.env.keep_conversions else _folded(row, args, target)
     if folded is not None:
         return folded
-    call = call_function(scope.shared, row.oid, tuple(args), location)
+    call = call_function(scope.shared, function, tuple(args), location)
     if target in RANGE_OIDS:
         return replace(call, type=target)
     return Relabel(call, target) if call.type != target else call

@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/include/nodes/primnodes.h.
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import TYPE_CHECKING, Any, NewType, TypeAlias
 
 from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
@@ -71,6 +72,9 @@ class Call(KeepsFacts):
     """Whether the last argument is the array of a VARIADIC parameter, in a function of the database's own."""
     collation: str = ""
     """The collation of texts in the body of a user-defined function: the arguments', unless that is the default."""
+    variant: int = field(default=0, compare=False)
+    """The function that runs instead, for the version that the database reports. An index's expression is bound
+    without a database, and still has to equal a query's."""
 
 
 @tree_node

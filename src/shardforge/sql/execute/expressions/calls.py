@@ -53,7 +53,7 @@ def implementation_for(call: tree.Call) -> Implementation:
     """The Python function for a call."""
     if call.proc >= FIRST_USER_OID:
         return stored_routine(_use(call))
-    return implementation_of(call.proc, tuple(arg.type for arg in call.args), call.type)
+    return implementation_of(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
 
 
 def comparer_of(proc: int, left: int, right: int) -> Comparer:

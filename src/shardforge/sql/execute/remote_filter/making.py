@@ -165,7 +165,7 @@ class _Terms:
         return terms.Column(self.attnums.index(attnum))
 
     def _call(self, expression: tree.Call, depth: int) -> Term:
-        _check(expression.proc)
+        _check(expression.variant or expression.proc)
         args = self._all(expression.args, depth)
         if is_like(expression.proc):
             pattern = self.terms[args[1]]

@@ -122,7 +122,7 @@ def _assumed(given: Any, wanted: Any) -> set[int] | None:
     if isinstance(given, tuple) and isinstance(wanted, tuple) and len(given) == len(wanted):
         pairs = list(zip(given, wanted, strict=True))
     elif type(given) is type(wanted) and (names := walk.field_names(type(given))) is not None:
-        pairs = [(getattr(given, name), getattr(wanted, name)) for name in names]
+        pairs = [(getattr(given, name), getattr(wanted, name)) for name in names if name != "variant"]
     else:
         return set() if given == wanted else None
     found: set[int] = set()

@@ -117,7 +117,7 @@ def _value(expression: Any, params: Sequence[Any]) -> Any:
             apply = coercion(expression.type, expression.typmod, expression.explicit)
             return value if apply is None else apply(value)
         case tree.Call(proc=proc, args=args, volatile="i", strict=True, retset=False):
-            row = pgdata.proc_by_oid(proc)
+            row = pgdata.proc_by_oid(expression.variant or proc)
             found = None if row is None else functions.implementation(row)
             if found is not None and not found.needs_context:
                 return found.call(*[_value(arg, params) for arg in args])
