@@ -8,7 +8,7 @@ Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletion
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from math import inf
 from operator import attrgetter
 from typing import Any
@@ -34,7 +34,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import WORDS, dictionaries_of, object_by_id, object_name
 from shardforge.sql.catalog.operator_classes import class_of
-from shardforge.sql.catalog.routine_parts import Parameter, Uses
+from shardforge.sql.catalog.routine_parts import Operator, Parameter, Uses
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
@@ -86,6 +86,14 @@ def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObje
         return f"type {user_type_name(relation, ddl.catalog, ddl.search_path)}"
     materialized = isinstance(relation, Table) and relation.query is not None
     return f"{'materialized view' if materialized else WORD[type(relation)]} {visible_name(ddl, relation)}"
+
+
+def describe_operator(catalog: CatalogSnapshot, operator: Operator, search_path: Collection[str]) -> str:
+    """The operator as messages name it: `operator ===(integer,integer)`."""
+    sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
+    schema = catalog.schema_by_id(operator.schema_id)
+    place = "" if schema is None or schema.name in search_path else f"{schema.name}."
+    return f"operator {place}{operator.name}({','.join(sides)})"
 
 
 def _parameter_type(ddl: Ddl, parameter: Parameter) -> str:
@@ -162,6 +170,9 @@ class Dependents:
             if known.routine.schema_id == schema.id and known.routine.id not in self._plan.routines:
                 self._plan.routines[known.routine.id] = known.routine
                 self._plan.reports.append((describe(self._ddl, known.routine), f"schema {schema.name}"))
+        for known, operator in self._catalog.routines.operators():
+            if operator.schema_id == schema.id and known.routine.schema_id not in self._plan.schemas:
+                self._report_operator(operator, f"schema {schema.name}")
         for relation in sorted(self._catalog.relations_of_schema(schema.id), key=lambda r: r.id):
             if isinstance(relation, Sequence) and relation.owned_by is not None:
                 owner = self._catalog.table_by_id(relation.owned_by[0])
@@ -363,8 +374,7 @@ class Dependents:
         self._followed.add(routine.id)
         because = describe(self._ddl, routine)
         for operator in routine.operators:
-            sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
-            self._plan.reports.append((f"operator {operator.name}({','.join(sides)})", because))
+            self._report_operator(operator, because)
         for other in self._mentions.aggregates[routine.id]:
             if other.id not in self._plan.routines:
                 self._plan.routines[other.id] = other
@@ -383,6 +393,9 @@ class Dependents:
                 self._add(relation, because)
         self._bodies(routine.id, because, lambda uses: routine.id in uses.others)
         self._policies_on(routine.id, because, lambda query: routine.id in query.depends_on_types)
+
+    def _report_operator(self, operator: Operator, because: str) -> None:
+        self._plan.reports.append((describe_operator(self._catalog, operator, self._ddl.search_path), because))
 
     def _triggers_of(self, routine: Routine, relation: Table | View) -> None:
         """Add the triggers of a relation that call a function."""

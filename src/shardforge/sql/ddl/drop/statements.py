@@ -47,7 +47,7 @@ from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.privileges.policies import drop_policy
 from shardforge.sql.ddl.replication.dependents import check_no_slots, unpublish
 from shardforge.sql.ddl.routines.functions import find_routine
-from shardforge.sql.ddl.routines.operators import drop_operators
+from shardforge.sql.ddl.routines.operators import drop_operators, drop_operators_in
 from shardforge.sql.ddl.routines.triggers import drop_trigger
 from shardforge.sql.ddl.tables.drop_column import remove_column, remove_uses
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -315,6 +315,7 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     check_no_slots(plan.objects.values())
     await unpublish(ddl, publications(ddl.catalog), plan.relations.keys() | plan.schemas.keys())
     await remove(ddl, plan)
+    await drop_operators_in(ddl, plan.schemas)
     await drop_casts_of(ddl, list(plan.types.values()))
     for table, column in plan.columns.values():
         left = ddl.catalog.table_by_id(table.id)

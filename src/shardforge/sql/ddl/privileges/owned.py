@@ -28,6 +28,7 @@ from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.privileges import Securable, defaults, word_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.dependencies import describe_operator
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.statements import carry_out
 from shardforge.sql.ddl.names import sql_words
@@ -36,7 +37,6 @@ from shardforge.sql.ddl.privileges.grants import KINDS, all_privileges, change_o
 from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, large_objects_of, reassign_large_objects
 from shardforge.sql.ddl.routines.operators import leave_operators
 from shardforge.sql.parse.options import options_by_name
-from shardforge.sql.types.registry import format_type
 
 _PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
 
@@ -90,8 +90,7 @@ def _dependents_in(catalog: CatalogSnapshot, role: Role) -> Iterator[str]:
                 yield f"target of policy {policy.name} on table {found.name}"
     for _, operator in catalog.routines.operators():
         if operator.owner == role.id:
-            sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
-            yield f"owner of operator {operator.name}({','.join(sides)})"
+            yield f"owner of {describe_operator(catalog, operator, ('public',))}"
     for entry in catalog.database.default_acls:
         if role.id == entry.role or any(role.id in (g.grantee, g.grantor) for g in entry.acl):
             owner = catalog.role_by_id(entry.role)

@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/backend/commands/operatorcmds.c (DefineOperator).
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -172,6 +173,13 @@ async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
         if any(operator.owner in roles for operator in routine.operators):
             left = [o for o in routine.operators if owner is not None or o.owner not in roles]
             await _put(ddl, routine, [replace(o, owner=owner) if o.owner in roles else o for o in left])
+
+
+async def drop_operators_in(ddl: Ddl, schemas: Collection[int]) -> None:
+    """Drop the operators of these schemas, which are stored with functions of other schemas."""
+    for routine in list(ddl.catalog.routines.descriptors()) if schemas else ():
+        if any(operator.schema_id in schemas for operator in routine.operators):
+            await _put(ddl, routine, [one for one in routine.operators if one.schema_id not in schemas])
 
 
 async def _put(ddl: Ddl, routine: Routine, operators: list[Operator]) -> None:
