@@ -261,6 +261,7 @@ def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Recor
     statistics = snapshot.statistics_of(table)
     entries = None if statistics is None else statistics.indexes.get(index.id)
     rows = max(snapshot.statistics.rows_of(table), 0.0)
+    parts = map(snapshot.table_by_id, table.partitions)
     return _class(
         oid=index.id,
         relname=index.name,
@@ -270,7 +271,7 @@ def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Recor
         relkind="I" if table.partitioning else "i",
         relfilenode=0 if table.partitioning else index.number if index.number >= FIRST_USER_OID else index.id,
         relispartition=bool(index.parent),
-        relhassubclass=bool(table.partitions),
+        relhassubclass=any(below.parent == index.id for part in parts if part for below in part.indexes),
         relpersistence=persistence(table),
         relnatts=len(index.columns) + len(index.include),
         reltuples=rows if entries is None else float(round(rows * entries.share)),
@@ -464,16 +465,16 @@ class Meaning(NamedTuple):
     """The constraints of primary keys without which its GROUP BY would name too few columns."""
 
 
-_MEANINGS: Final[dict[tuple[int, int, int], Meaning]] = {}
-"""The cache of meanings by database, view and version. It lasts as long as the process."""
+_MEANINGS: Final[dict[tuple[int, int], tuple[View, Meaning]]] = {}
+"""The cache of meanings by database and view. A version may recur after a rollback, so it keeps the descriptor."""
 
 
 def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     """Bind a view's query, or take its `Meaning` from the cache."""
     snapshot = ctx.snapshot
-    known = _MEANINGS.get((snapshot.database.id, oid, view.version))
-    if known is not None:
-        return known
+    known = _MEANINGS.get((snapshot.database.id, oid))
+    if known is not None and known[0] is view:
+        return known[1]
     keys: set[int] = set()
     # The query is bound as a definition: policies and unpopulated views below it raise no error.
     environment = BindEnvironment(snapshot, view.search_path, ctx.settings, grouping_keys=keys)
@@ -484,7 +485,8 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
         for number, output in enumerate(query.outputs, start=1)
     ]
     targets = f"({{QUERY :commandType 1 :targetList ({' '.join(entries)}) :override 0}})"
-    made = _MEANINGS[snapshot.database.id, oid, view.version] = Meaning(targets, frozenset(keys))
+    made = Meaning(targets, frozenset(keys))
+    _MEANINGS[snapshot.database.id, oid] = view, made
     return made
 
 
