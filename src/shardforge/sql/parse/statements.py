@@ -18,7 +18,7 @@ import msgspec
 from shardforge.errors import QueryError, abridged, too_deep
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import free_tree_later, on_thread, yield_point
-from shardforge.sql.parse.lexemes import without_comments
+from shardforge.sql.parse.lexemes import lexemes, without_comments
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
 from shardforge.sql.parse.literal_rows import Marked, is_long_change, marked
 from shardforge.sql.parse.long_values import LongValues
@@ -176,12 +176,16 @@ def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
             if _AS_OF.search(text, max(result.position - sliced.SMALL, 0), result.position + sliced.SMALL)
             else ""
         )
-        raise QueryError(result.message, _sqlstate(result.message), position=result.position, hint=hint)
+        raise QueryError(result.message, _sqlstate(text, result), position=result.position, hint=hint)
     return _decode(result).stmts if len(result) <= _SKIMMED_AT_ONCE else _in_windows(result)
 
 
-def _sqlstate(message: str) -> str:
+def _sqlstate(text: str, failure: SyntaxFailure) -> str:
     """The SQLSTATE of an error of the grammar, which libpg_query does not tell."""
+    message = failure.message
+    if message == "invalid Unicode escape":  # only in a U&'' string is that an error of syntax
+        start = next((one.start for one in lexemes(text) if one.end >= failure.position), 0)
+        return "22025" if text[start] in "eE" else "42601"
     return next((sqlstate for start, sqlstate in _GRAMMAR_ERRORS.items() if message.startswith(start)), "42601")
 
 

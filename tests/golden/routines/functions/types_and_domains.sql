@@ -135,3 +135,17 @@ create function rewriting() returns trigger language plpgsql as $$begin delete f
 create trigger rewriting after insert on nested referencing new table as added execute function rewriting()
 ---
 insert into nested values (1)
+---
+select c.* from (values (row(1, 'x'::text))) v(r), coalesce(r) as c(a int, b text)
+---
+select c.* from (values (row(1, 2))) v(r), coalesce(r) as c(a int, b text)
+---
+select c.a + 1 from (values (row(1)), (null)) v(r), coalesce(r) as c(a int)
+---
+select * from coalesce(row(7)) as c(a int)
+---
+create table knows (n int, own bool generated always as (tableoid = 'knows'::regclass) stored)
+---
+insert into knows values (1)
+---
+select * from knows

@@ -100,4 +100,60 @@ create rule quiet as on insert to shown do instead nothing
 ---
 alter rule quiet on shown rename to "_RETURN"
 ---
+create schema signs
+---
+create function public.alike(int, int) returns bool language sql as 'select true'
+---
+create operator signs.=== (leftarg = int, rightarg = int, function = alike)
+---
+create operator public.=== (leftarg = int, rightarg = int, function = alike)
+---
+create operator signs.#+ (leftarg = int, rightarg = int, function = int4pl)
+---
+create function signs.own(int) returns int language sql as 'select 1'
+---
+create operator signs.!! (rightarg = int, function = signs.own)
+---
+drop schema signs
+---
+drop schema signs cascade
+---
+select oprname, oprnamespace::regnamespace from pg_operator where oid > 16383 and oprname in ('===', '!!', '#+')
+---
+create table tree (n int) partition by list (n)
+---
+create table leaf partition of tree default
+---
+create index alone on only tree (n)
+---
+select relhassubclass from pg_class where relname = 'alone'
+---
+create index joining on leaf (n)
+---
+alter index alone attach partition joining
+---
+select relhassubclass from pg_class where relname = 'alone'
+---
+create view source as select id from pair
+---
+begin
+---
+create or replace view source as select hits as id from pair
+---
+select substring(ev_action::text from ':resorigcol (.)') from pg_rewrite where ev_class = 'source'::regclass
+---
+rollback
+---
+create or replace view source as select id from pair where true
+---
+select substring(ev_action::text from ':resorigcol (.)') from pg_rewrite where ev_class = 'source'::regclass
+---
+select 1, E'short \u12'
+---
+select E'', U&'short \u12'
+---
+prepare steps as select * from step
+---
+create table hollow as execute steps with no data
+---
 create rule inside as on update to pair do also with w as (select new.id) insert into step select id from w

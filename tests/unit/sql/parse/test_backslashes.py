@@ -24,3 +24,10 @@ async def test_backslashes_escape_where_a_session_says_so():
         for setting, length in (("off", 1), ("on", 2)):
             await client.ask(query(f"SET standard_conforming_strings = {setting}"))
             assert f"D {length}" in await client.ask(query(r"SELECT length('\n')"))
+
+
+async def test_a_string_with_unicode_escapes_is_refused_where_backslashes_escape():
+    async with running_node() as node, await Wire.connect(node) as client:
+        await client.ask(query("SET standard_conforming_strings = off; BEGIN"))
+        assert "0A000" in str(await client.ask(query("SELECT U&'a'")))
+        assert "25P02" in str(await client.ask(query("SELECT 1")))

@@ -16,7 +16,7 @@ from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.query.from_items import FunctionItem, RangeItem
 from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Scope
-from shardforge.sql.bind.tree import Call, ColumnId, Expression, FunctionScan, Param
+from shardforge.sql.bind.tree import Call, ColumnId, Expression, FieldChecks, FunctionScan, Param
 from shardforge.sql.bind.typenames import strings, type_of_node, written_type
 from shardforge.sql.bind.walk import field_names, has_set
 from shardforge.sql.catalog.collations import collatable
@@ -56,9 +56,7 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     for expression, (function, definitions) in zip(bound, pairs, strict=True):
         given = definitions or outer_definitions
         fields = _fields(scope, expression, function, given, alias if len(pairs) == 1 else None)
-        called.append(
-            replace(expression, columns=tuple(fields)) if given and isinstance(expression, Call) else expression
-        )
+        called.append(_declared(expression, fields) if given else expression)
         group = []
         for name, type_oid, typmod in fields:
             column = RangeColumn(name, type_oid, typmod, item, 0, len(columns) + 1, scope.shared.new_column())
@@ -85,6 +83,13 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
             uses.row_functions[id(node)] = (node, tables)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
+
+
+def _declared(record: Expression, fields: Fields) -> Expression:
+    """An expression of type record, with the fields that a column definition list expects of it."""
+    if isinstance(record, Call):
+        return replace(record, columns=tuple(fields))
+    return FieldChecks(record, tuple(type_oid for _, type_oid, _ in fields), (), oids.RECORD)
 
 
 def _collate(scope: Scope, column: ColumnId, type_oid: int, definition: Node) -> None:

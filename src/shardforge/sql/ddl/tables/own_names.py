@@ -1,4 +1,4 @@
-"""Defaults and CHECKs that name what their own statement makes: the table, or the sequence of a serial column.
+"""Expressions of a table that name what their own statement makes: the table, or the sequence of a serial column.
 
 PostgreSQL stores these relations before it binds the expressions. Here they are stored last, because only a statement
 that has changed nothing can begin again (`OutdatedError`).

@@ -176,7 +176,8 @@ def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
     assert column is not None, "the column has been added"
     column, text = replace(column, virtual=wanted.virtual), wanted.generated_text
     if wanted.generated is not None:
-        text = expressions.generated(ddl, table, column, wanted.generated)
+        with finding(ddl, (table,), wanted.generated):
+            text = expressions.generated(ddl, table, column, wanted.generated)
     return with_text_order(ddl, table, replace_column(table, replace(column, generated=text)))
 
 

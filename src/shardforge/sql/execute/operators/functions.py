@@ -134,7 +134,15 @@ def _source(function: Expression) -> SetFunction:
     if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
         return _given_rows(function.index)
     if isinstance(function, tree.Call) and function.columns:
-        return _record_source(function) if function.proc < FIRST_USER_OID else _declared_source(function)
+        if function.proc < FIRST_USER_OID:
+            return _record_source(function)
+        return _declared_source(function, tuple(type_oid for _, type_oid, _ in function.columns))
+    if isinstance(function, tree.FieldChecks) and function.type == oids.RECORD:
+        return _declared_source(function.arg, function.fields)
+    return _values_of(function)
+
+
+def _values_of(function: Expression) -> SetFunction:
     if isinstance(function, tree.Call) and function.retset:
         return compile_set(function, {})
     compiled = compile_expression(function, {})
@@ -174,14 +182,12 @@ def _record_source(call: tree.Call) -> SetFunction:
     return values
 
 
-def _declared_source(call: tree.Call) -> SetFunction:
-    """A function that users have written, of which only the call says what columns it returns."""
-    many, width = compile_set(call, {}), len(call.columns)
-    types = tuple(type_oid for _, type_oid, _ in call.columns)
-    one = None if call.retset else compile_expression(call, {})
+def _declared_source(function: Expression, types: tuple[int, ...]) -> SetFunction:
+    """Records of which only the query says what columns they have, such as those of a user's function."""
+    source, width = _values_of(function), len(types)
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
-        records: Any = many(row, ctx) if one is None else [one(row, ctx)]
+        records: Any = source(row, ctx)
         try:
             for batch in batches_of(records):
                 for record in batch:
