@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError, Reaction
 from shardforge.ports import Clock
+from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.redaction import logged_message, redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -43,17 +44,18 @@ class StatementLog:
         kind, settings = prepared.kind, session.settings
         self.telemetry.statement_done(kind, seconds)
         session.worked(int(seconds * 1e6))
+        # The statement is answered, so the work on its text must not be declined: it would be answered again.
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user_oid:
-            tally = self._tally(session, prepared)
+            tally = run_to_end(self._tally, session, prepared)
         tally.count(seconds, tag)
         if self.record_span is not None:
             end_ns = self._clock.wall_us() * 1000
-            self.record_span(kind, redacted(session.query), end_ns - int(seconds * 1e9), end_ns, "")
+            self.record_span(kind, run_to_end(redacted, session.query), end_ns - int(seconds * 1e9), end_ns, "")
         slow = seconds >= settings.slow_seconds
         if slow or (settings.logs_statements and _is_logged(session, _executed(session, prepared))):
             took = {"milliseconds": round(seconds * 1000, 3)}
-            _write("slow statement" if slow else "statement", session, kind, prepared.text, took)
+            run_to_end(_write, "slow statement" if slow else "statement", session, kind, prepared.text, took)
 
     def _tally(self, session: Session, prepared: Prepared) -> Tally:
         settings, counted = session.settings, _executed(session, prepared)
