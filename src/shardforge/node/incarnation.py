@@ -36,12 +36,12 @@ from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.columnar.sharing import CopyService, SharedCopy
 from shardforge.sql.session.background.analysis import summarize
 from shardforge.sql.session.background.library_checks import LibraryChecks
-from shardforge.sql.session.cluster.logs import Logs
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.resources.temporary import look_after_orphans
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.shared.logs import Logs
 from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.statistics.renewal import Renewer
 from shardforge.sql.subscriptions.workers import run_subscriptions

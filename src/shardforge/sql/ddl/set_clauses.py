@@ -29,7 +29,13 @@ _LISTS: Final = NAME_LISTS | {
 }
 
 
+class _SearchObjects(Protocol):
+    def configuration_setting(self, name: str) -> str: ...
+
+
 class _SessionSettings(Protocol):
+    @property
+    def catalog(self) -> _SearchObjects: ...
     def show(self, name: str) -> str: ...
     def check_stored(self, name: str, value: str) -> None: ...
 
@@ -64,7 +70,7 @@ def check_named_objects(ddl: Ddl, settings: Iterable[tuple[str, str]]) -> None:
     """Raises: 22023 if a function's SET names a text search configuration that does not exist."""
     for name, value in settings:
         if name == "default_text_search_config":
-            ddl.ctx.settings.catalog.configuration_setting(value)
+            cast("_SessionSettings", ddl.ctx.settings).catalog.configuration_setting(value)
 
 
 def constant(node: Node) -> str:

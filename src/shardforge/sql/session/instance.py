@@ -22,13 +22,13 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.functions.host import Decoding, Slots
 from shardforge.sql.routines.calls import Bodies
-from shardforge.sql.session.cluster.logs import Logs
 from shardforge.sql.session.info.sizes import Sizes
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process import Process
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.shared.advisory_client import AdvisoryClient
 from shardforge.sql.session.shared.channels import Channels
+from shardforge.sql.session.shared.logs import Logs
 from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.storage.spill import SpillSpace

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from shardforge.ids import ShardId
 from shardforge.ports import Blocking
 from shardforge.shard.host.host import Host
 from shardforge.sql.catalog.relations import ListedFile
@@ -35,7 +36,7 @@ class Logs:
         return await self._blocking.run(lambda: _segments(self._host.node, folders))
 
 
-def _segments(node: int, folders: dict[int, Path]) -> list[ListedFile]:
+def _segments(node: int, folders: dict[ShardId, Path]) -> list[ListedFile]:
     found = []
     for shard, folder in folders.items():
         for path in folder.glob("*.log"):
