@@ -261,8 +261,8 @@ implements("btoidvectorcmp")(_vector_operator(three_way))
 RecordKey = tuple[Any, ...]
 
 
-def _record_keys(a: Sequence[Any], b: Sequence[Any]) -> tuple[RecordKey, RecordKey]:
-    left, right = field_types(a), field_types(b)
+def check_field_types(left: Sequence[int], right: Sequence[int]) -> None:
+    """Raises: 42804 unless records with fields of these types can be compared."""
     for position, (one, other) in enumerate(zip(left, right, strict=False), 1):
         if one != other:
             from shardforge.sql.types.registry import format_type
@@ -274,6 +274,10 @@ def _record_keys(a: Sequence[Any], b: Sequence[Any]) -> tuple[RecordKey, RecordK
             )
     if len(left) != len(right):
         raise QueryError("cannot compare record types with different numbers of columns", "42804")
+
+
+def _record_keys(a: Sequence[Any], b: Sequence[Any]) -> tuple[RecordKey, RecordKey]:
+    check_field_types(field_types(a), field_types(b))
     return record_sort_key(a), record_sort_key(b)
 
 

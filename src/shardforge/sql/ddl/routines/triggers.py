@@ -100,7 +100,9 @@ def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str
     for event, alias, word in (("i", "old", "INSERT"), ("d", "new", "DELETE")):
         if event in events and alias in used:
             raise QueryError(f"{word} trigger's WHEN condition cannot reference {alias.upper()} values", "42P17")
-    text = deparse_expression(node)
+    now = {column.id: column.name for column in (names or table).columns}
+    renamed = {column.name: now[column.id] for column in table.columns if not column.dropped}
+    text = deparse_expression(_as_written(node, {"old", "new"} - renamed.keys(), renamed))
     if ".*" in text:  # a row stays whole, whatever columns the table gets
         return f"({text})"
     return expression_text(bound, shown)
@@ -110,12 +112,27 @@ def renamed_conditions(ddl: Ddl, old: Table, new: Table) -> tuple[Trigger, ...]:
     """The triggers of a table whose columns have got other names."""
     return tuple(
         t
-        if t.condition is None or ".*" in t.condition
+        if t.condition is None
         else replace(
             t, condition=condition_text(ddl, old, parse_expression(t.condition), row=t.row, events="", names=new)
         )
         for t in new.triggers
     )
+
+
+def _as_written(node: Any, rows: set[str], names: dict[str, str]) -> Any:
+    """A WHEN with other `names` for its columns, and with `old.*` for `old` if that is one of the `rows`."""
+    match node:
+        case {"ColumnRef": {"fields": [{"String": {"sval": row}}]}} if row in rows:
+            return {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"A_Star": {}}]}}
+        case {"ColumnRef": {"fields": [row, {"String": {"sval": name}}]}} if name in names:
+            return {"ColumnRef": {"fields": [row, {"String": {"sval": names[name]}}]}}
+        case dict():  # ROW(old.*) would mean the row's fields, and (old).a does not take the whole row
+            inner = rows if {"RowExpr", "A_Indirection"}.isdisjoint(node) else set()
+            return {key: _as_written(value, inner, names) for key, value in node.items()}
+        case list():
+            return [_as_written(item, rows, names) for item in node]
+    return node
 
 
 def _check_kind(relation: Table | View, *, timing: str, row: bool, events: str) -> None:
