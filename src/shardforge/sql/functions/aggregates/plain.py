@@ -23,6 +23,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions import bits
+from shardforge.sql.functions.aggregates.moments import REGRESSIONS, Moments, Regression
 from shardforge.sql.functions.comparison import nan_larger, nan_smaller, record_larger, record_smaller
 from shardforge.sql.functions.contrib.vector import vector_function
 from shardforge.sql.functions.numbers import money
@@ -192,9 +193,7 @@ def _avg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementatio
             many=lambda state, values: (state[0] + len(values), reduce(numeric_add, values, state[1])),
         )
     if oid in (oids.FLOAT4, oids.FLOAT8):
-        return AggregateImplementation(
-            _Moments, _Moments.step, lambda state: state.sum / state.count if state.count else None
-        )
+        return AggregateImplementation(Moments, Moments.step, Moments.mean)
     if oid == oids.INTERVAL:
         add, divide = _interval_add(), by_source("interval_div")
         return AggregateImplementation(
@@ -379,34 +378,6 @@ def _stacked(state: list[Array | None] | None) -> Array | None:
 # ---------------------------------------------------------------- variance and regression
 
 
-class _Moments:
-    """Count, sum and sum of squared deviations of floats (float8_accum)."""
-
-    __slots__ = ("count", "squares", "sum")
-
-    def __init__(self) -> None:
-        self.count = 0.0
-        self.sum = 0.0
-        self.squares = 0.0
-
-    def step(self, value: float) -> _Moments:
-        """Take one more value."""
-        before = self.count
-        previous_sum = self.sum
-        self.count = count = before + 1.0
-        self.sum = total = previous_sum + value
-        if before > 0.0:
-            deviation = value * count - total
-            self.squares += deviation * deviation / (count * before)
-            if math.isinf(total) or math.isinf(self.squares):
-                if not math.isinf(previous_sum) and not math.isinf(value):
-                    raise float_arithmetic.overflow()
-                self.squares = math.nan
-        elif math.isnan(value) or math.isinf(value):
-            self.squares = math.nan
-        return self
-
-
 class _NumericMoments:
     """Count, sum and sum of squares, exact (numeric's accumulators)."""
 
@@ -433,13 +404,6 @@ class _NumericMoments:
 
 
 def _variance(*, sample: bool, root: bool) -> AggregateFactory:
-    def final_float(state: _Moments) -> float | None:
-        divisor = state.count - 1.0 if sample else state.count
-        if divisor <= 0.0:
-            return None
-        result = state.squares / divisor
-        return math.sqrt(result) if root else result
-
     def final_numeric(state: _NumericMoments) -> Any:
         return variance(state.count, Decimal(state.sum), Decimal(state.squares), sample=sample, root=root)
 
@@ -447,7 +411,7 @@ def _variance(*, sample: bool, root: bool) -> AggregateFactory:
         del result_type
         oid = arg_types[0]
         if oid in (oids.FLOAT4, oids.FLOAT8):
-            return AggregateImplementation(_Moments, _Moments.step, final_float)
+            return AggregateImplementation(Moments, Moments.step, lambda state: state.spread(sample=sample, root=root))
         if oid == oids.NUMERIC:
             return AggregateImplementation(_NumericMoments, _NumericMoments.step_numeric, final_numeric)
         return AggregateImplementation(_NumericMoments, _NumericMoments.step, final_numeric)
@@ -461,94 +425,16 @@ implements_aggregate("var_pop")(_variance(sample=False, root=False))
 implements_aggregate("stddev_pop")(_variance(sample=False, root=True))
 
 
-class _Regression:
-    """Sums of two variables and their squared and mixed deviations (float8_regr_accum)."""
-
-    __slots__ = ("count", "sum_x", "sum_y", "xx", "xy", "yy")
-
-    def __init__(self) -> None:
-        self.count = self.sum_x = self.sum_y = self.xx = self.yy = self.xy = 0.0
-
-    def step(self, y: float, x: float) -> _Regression:
-        """Take one more pair."""
-        before, sum_x, sum_y = self.count, self.sum_x, self.sum_y
-        self.count = count = before + 1.0
-        self.sum_x += x
-        self.sum_y += y
-        if before > 0.0:
-            from_x, from_y = x * count - self.sum_x, y * count - self.sum_y
-            scale = 1.0 / (count * before)
-            self.xx += from_x * from_x * scale
-            self.yy += from_y * from_y * scale
-            self.xy += from_x * from_y * scale
-            self._check_overflow(x, y, sum_x, sum_y)
-        else:
-            if not math.isfinite(x):
-                self.xx = self.xy = math.nan
-            if not math.isfinite(y):
-                self.yy = self.xy = math.nan
-        return self
-
-    def _check_overflow(self, x: float, y: float, sum_x: float, sum_y: float) -> None:
-        sums = (self.sum_x, self.sum_y, self.xx, self.yy, self.xy)
-        if not any(map(math.isinf, sums)):
-            return
-        x_was_finite = not math.isinf(sum_x) and not math.isinf(x)
-        y_was_finite = not math.isinf(sum_y) and not math.isinf(y)
-        if (
-            ((math.isinf(self.sum_x) or math.isinf(self.xx)) and x_was_finite)
-            or ((math.isinf(self.sum_y) or math.isinf(self.yy)) and y_was_finite)
-            or (math.isinf(self.xy) and x_was_finite and y_was_finite)
-        ):
-            raise float_arithmetic.overflow()
-        if math.isinf(self.xx):
-            self.xx = math.nan
-        if math.isinf(self.yy):
-            self.yy = math.nan
-        if math.isinf(self.xy):
-            self.xy = math.nan
-
-
-def _correlation(s: _Regression) -> float | None:
-    if s.xx == 0 or s.yy == 0:
-        return None
-    return s.xy / math.sqrt(s.xx * s.yy)
-
-
-def _r2(s: _Regression) -> float | None:
-    if s.xx == 0:
-        return None
-    return 1.0 if s.yy == 0 else (s.xy * s.xy) / (s.xx * s.yy)
-
-
-_REGRESSIONS: dict[str, tuple[int, Callable[[_Regression], float | None]]] = {
-    "regr_sxx": (1, lambda s: s.xx),
-    "regr_syy": (1, lambda s: s.yy),
-    "regr_sxy": (1, lambda s: s.xy),
-    "regr_avgx": (1, lambda s: s.sum_x / s.count),
-    "regr_avgy": (1, lambda s: s.sum_y / s.count),
-    "covar_pop": (1, lambda s: s.xy / s.count),
-    "covar_samp": (2, lambda s: s.xy / (s.count - 1.0)),
-    "corr": (1, _correlation),
-    "regr_r2": (1, _r2),
-    "regr_slope": (1, lambda s: None if s.xx == 0 else s.xy / s.xx),
-    "regr_intercept": (
-        1,
-        lambda s: None if s.xx == 0 else (s.sum_y - s.sum_x * s.xy / s.xx) / s.count,
-    ),
-}
-
-
-def _regression(rows_min: int, value: Callable[[_Regression], float | None]) -> AggregateFactory:
+def _regression(rows_min: int, value: Callable[[Regression], float | None]) -> AggregateFactory:
     made = AggregateImplementation(
-        _Regression,
-        _Regression.step,
+        Regression,
+        Regression.step,
         lambda state: value(state) if state.count >= rows_min else None,
     )
     return lambda arg_types, result_type: made
 
 
-for _name, (_rows_min, _value) in _REGRESSIONS.items():
+for _name, (_rows_min, _value) in REGRESSIONS.items():
     implements_aggregate(_name)(_regression(_rows_min, _value))
 implements_aggregate("regr_count")(
     lambda arg_types, result_type: AggregateImplementation(int, lambda state, y, x: state + 1, _same)
