@@ -35,7 +35,7 @@ WITHOUT_OIDS = {
     "Inheritance": "columns",
     "Membership": "grantor",
     "NotNull": "name",
-    "Operator": "name",
+    "Operator": "name comment",
     "Parameter": "name mode",
     "PartitionBound": "text keys lower upper modulus remainder",
     "PartitionColumn": "column_id operator_class order digest",

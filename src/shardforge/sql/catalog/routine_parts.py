@@ -41,6 +41,7 @@ class Operator(msgspec.Struct, frozen=True):
     left: int
     right: int
     owner: int = 10
+    comment: str | None = None
 
 
 class Cast(msgspec.Struct, frozen=True):

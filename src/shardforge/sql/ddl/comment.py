@@ -32,6 +32,7 @@ from shardforge.sql.ddl.privileges.large_objects import comment_on_large_object
 from shardforge.sql.ddl.privileges.policies import comment_on_policy
 from shardforge.sql.ddl.privileges.roles import comment_on_role
 from shardforge.sql.ddl.routines.functions import comment_on_routine
+from shardforge.sql.ddl.routines.operators import comment_on_operator
 from shardforge.sql.ddl.routines.triggers import comment_on_trigger
 from shardforge.sql.ddl.tables.not_null import with_names
 from shardforge.sql.ddl.usertypes.common import comment_on_type
@@ -82,6 +83,8 @@ async def comment(ddl: Ddl, node: Node) -> str:
         await comment_on_policy(ddl, strings(target["List"]["items"]), text)
     elif kind in ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AGGREGATE"):
         await comment_on_routine(ddl, target["ObjectWithArgs"], kind, text)
+    elif kind == "OBJECT_OPERATOR":
+        await comment_on_operator(ddl, target["ObjectWithArgs"], text)
     elif kind == "OBJECT_RULE":
         await comment_on_rule(ddl, strings(target["List"]["items"]), text)
     elif kind == "OBJECT_LARGEOBJECT":

@@ -481,6 +481,8 @@ def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> 
     if kind != "InsertStmt":
         clause = "usingClause" if kind == "DeleteStmt" else "fromClause"
         return {kind: _with_conditions({**node, clause: [*source, *map(_lateral, node.get(clause, []))]}, conditions)}
+    if "selectStmt" not in node:  # DEFAULT VALUES
+        return {kind: {**node, "cols": [], "selectStmt": {"SelectStmt": select([], source, conditions)}}}
     inner = node["selectStmt"]["SelectStmt"]
     lists = inner.get("valuesLists", [])
     if "cols" in node and len(lists) == 1 and inner.keys() <= {"valuesLists", "limitOption", "op"}:

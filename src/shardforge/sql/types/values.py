@@ -19,6 +19,7 @@ from shardforge.sql.types.json.jsonb import Jsonb as Jsonb
 from shardforge.sql.types.json.long_trees import object_of
 from shardforge.sql.types.json.trees import JsonTree as JsonTree
 from shardforge.sql.types.json.windows import decoded
+from shardforge.sql.types.tid import Tid
 from shardforge.storage.rows import valuecodec
 
 
@@ -147,6 +148,13 @@ Multirange: TypeAlias = Sequence[Range]
 
 _STORED_JSON = JSONDecoder(object_pairs_hook=object_of, parse_float=Decimal, parse_int=Decimal, strict=False)
 
+
+def _read_path(text: str) -> Any:
+    from shardforge.sql.types.json.jsonpath import parse_path  # few tables have paths, and the module is large
+
+    return parse_path(text)
+
+
 # Storage decodes rows but must not import upwards; here it learns what to make.
 valuecodec.use_classes(
     interval=Interval,
@@ -156,4 +164,6 @@ valuecodec.use_classes(
     array=Array,
     range=Range,
     record=Record,
+    tid=Tid,
+    jsonpath=_read_path,
 )

@@ -569,6 +569,8 @@ def other_comments(ctx: VirtualContext) -> Iterator[Record]:
     """The comments of routines, types and the other named objects."""
     for stored in ctx.snapshot.routines:
         yield from _described(stored.routine.id, PROC, stored.routine.comment)
+    for _, operator in ctx.snapshot.routines.operators():
+        yield from _described(operator.oid, OPERATOR, operator.comment)
     for known in ctx.snapshot.types():
         yield from _described(known.id, TYPE, known.comment)
     for extension in ctx.snapshot.extensions:

@@ -58,6 +58,8 @@ class _Classes:
     array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any] = staticmethod(lambda *parts: parts)
     range: Callable[[int, Any, Any], Any] = staticmethod(lambda *parts: parts)
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any] = staticmethod(lambda *parts: parts)
+    tid: Callable[[int, bytes | None], Any] = staticmethod(lambda *parts: parts)
+    jsonpath: Callable[[str], Any] = staticmethod(str)
 
 
 def use_classes(
@@ -69,15 +71,19 @@ def use_classes(
     array: Callable[[Sequence[Any], tuple[int, ...], tuple[int, ...]], Any],
     range: Callable[[int, Any, Any], Any],
     record: Callable[[tuple[Any, ...], tuple[int, ...], tuple[str, ...]], Any],
+    tid: Callable[[int, bytes | None], Any],
+    jsonpath: Callable[[str], Any],
 ) -> None:
     """Make decoding return these: interval(months, days, micros), timetz(micros, zone), jsonb(tree, stored text),
-    array(elements, dims, lower), range(flags, lower, upper) and record(fields, types, names).
+    array(elements, dims, lower), range(flags, lower, upper), record(fields, types, names), tid(number, key) and
+    jsonpath(text).
 
     `long_json(text)` reads the tree of a long JSON text, and yields.
     """
     _Classes.interval, _Classes.timetz = interval, timetz
     _Classes.jsonb, _Classes.long_json, _Classes.array = jsonb, long_json, array
     _Classes.range, _Classes.record = range, record
+    _Classes.tid, _Classes.jsonpath = tid, jsonpath
 
 
 # ---- fixed ---------------------------------------------------------------------------------------
@@ -228,6 +234,16 @@ def _decode_cube(data: bytes) -> Any:
     return (numbers,) if data[0] == 1 else (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :])
 
 
+def _encode_tid(place: Any) -> bytes:
+    return _TID.pack(place.number, place.key is not None) + bytes(place.key or b"")
+
+
+def _decode_tid(data: bytes) -> Any:
+    number, has_key = _TID.unpack_from(data)
+    return _Classes.tid(number, bytes(data[_TID.size :]) if has_key else None)
+
+
+_TID: Final = struct.Struct("<Q?")
 _TEXT: Final = Variable(sliced.encoded, sliced.decoded)
 _VARIABLE: Final[dict[str, Variable]] = {
     "text": _TEXT,
@@ -245,6 +261,8 @@ _VARIABLE: Final[dict[str, Variable]] = {
     ),
     "polygon": Variable(_encode_points, _decode_points),
     "cube": Variable(_encode_cube, _decode_cube),
+    "tid": Variable(_encode_tid, _decode_tid),
+    "jsonpath": Variable(lambda path: sliced.encoded(str(path)), lambda data: _Classes.jsonpath(sliced.decoded(data))),
 }
 
 

@@ -20,6 +20,16 @@ from shardforge.versions import OLDEST
 from tests.inprocess import failure, run, running_node, session_of
 
 NEW = {
+    "a column of type jsonpath": ["CREATE TABLE t (a int)", "ALTER TABLE t ADD paths jsonpath[]"],
+    "a comment on an operator": [
+        "CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)",
+        "COMMENT ON OPERATOR === (int, int) IS 'the same'",
+    ],
+    "DEFAULT VALUES in a rule": [
+        "CREATE TABLE t (a text)",
+        "CREATE RULE quoted AS ON UPDATE TO t DO INSERT INTO t VALUES (' DEFAULT VALUES')",
+        "CREATE RULE r AS ON DELETE TO t DO INSERT INTO t DEFAULT VALUES",
+    ],
     "a CONNECTION LIMIT": ["CREATE DATABASE shop", "ALTER DATABASE shop CONNECTION LIMIT 5"],
 }
 """Each feature with a script whose last statement needs it."""

@@ -284,14 +284,14 @@ async def test_names_that_need_quotes(bench: Bench, *, name: str):
 async def test_no_table_gets_a_column_whose_values_cannot_be_stored() -> None:
     async with running_node() as node:
         session = session_of(node)
-        await run_script(session, "CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v AS SELECT ctid AS place FROM t")
+        await run_script(session, "CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v AS SELECT NULL::_oidvector AS lists")
         refused = {
-            "ALTER TABLE t ADD path jsonpath": "jsonpath",
-            "ALTER TABLE t ALTER a TYPE refcursor USING NULL": "refcursor",
-            "CREATE TABLE u (rights aclitem[])": "aclitem[]",
-            "CREATE TABLE u AS TABLE v": "tid",
-            "CREATE TABLE u (LIKE v)": "tid",
-            "CREATE TABLE u (whole v)": "tid",
+            "ALTER TABLE t ADD lists _int2vector": "int2vector[]",
+            "ALTER TABLE t ALTER a TYPE _int2vector USING NULL": "int2vector[]",
+            "CREATE TABLE u (lists _oidvector)": "oidvector[]",
+            "CREATE TABLE u AS TABLE v": "oidvector[]",
+            "CREATE TABLE u (LIKE v)": "oidvector[]",
+            "CREATE TABLE u (whole v)": "oidvector[]",
         }
         for statement, name in refused.items():
             error = await failure(session, statement)

@@ -6,16 +6,22 @@ Invariant: no descriptor that the previous release can make has a new feature, s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.collations import order_of
-from shardforge.sql.catalog.descriptors import CompositeType, Database, Domain
+from shardforge.sql.catalog.descriptors import CompositeType, Database, Domain, Routine, Table, View
 from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import format_type
 from shardforge.versions import ClusterVersion, VersionGate
 
 SINCE: Final = ClusterVersion.V0_5
+_NEW_IN_COLUMNS: Final = (oids.ACLITEM, oids.JSONPATH, oids.PG_NODE_TREE, oids.REFCURSOR, oids.TID)
+_INSERTS_DEFAULTS: Final = re.compile(r"INSERT INTO [^(']* DEFAULT VALUES")
 
 
 def new_feature(descriptor: Descriptor) -> str:
@@ -40,3 +46,11 @@ def _features(descriptor: Descriptor) -> Iterator[str]:
         yield "the collation of a language"
     if isinstance(descriptor, CompositeType) and any(order_of(field.collation) for field in descriptor.columns):
         yield "the collation of a language"
+    if isinstance(descriptor, Table | CompositeType):
+        types = (element_of(column.type_oid) or column.type_oid for column in descriptor.columns)
+        yield from (f"a column of type {format_type(oid)}" for oid in types if oid in _NEW_IN_COLUMNS)
+    if isinstance(descriptor, Table | View):
+        actions = (action for rule in descriptor.rules for action in rule.actions)
+        yield from ("DEFAULT VALUES in a rule" for action in actions if _INSERTS_DEFAULTS.match(action))
+    if isinstance(descriptor, Routine) and any(operator.comment for operator in descriptor.operators):
+        yield "a comment on an operator"

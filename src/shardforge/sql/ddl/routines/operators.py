@@ -162,6 +162,15 @@ async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
     await _put(ddl, known.routine, [replace(o, owner=owner) if o is operator else o for o in known.routine.operators])
 
 
+async def comment_on_operator(ddl: Ddl, target: Node, text: str | None) -> None:
+    """COMMENT ON OPERATOR."""
+    found = _find(ddl, target)
+    assert found is not None, "a missing one is an error"
+    known, operator = found
+    _require_owner(ddl, operator)
+    await _put(ddl, known.routine, [replace(o, comment=text) if o is operator else o for o in known.routine.operators])
+
+
 def _require_owner(ddl: Ddl, operator: Operator) -> None:
     if ddl.ctx.access is not None and operator.owner not in ddl.ctx.access.roles:
         raise QueryError(f"must be owner of operator {operator.name}", "42501")

@@ -117,8 +117,6 @@ def _check(relation: Relation, actions: list[Node], *, conditional: bool, instea
         if kind == "NotifyStmt" and conditional:
             message = "rules with WHERE conditions can only have SELECT, INSERT, UPDATE, or DELETE actions"
             raise QueryError(message, "42P17")
-        if kind == "InsertStmt" and "selectStmt" not in action[kind]:
-            raise unsupported("INSERT ... DEFAULT VALUES as the action of a rule")
     if len(returning) > 1:
         raise QueryError("cannot have multiple RETURNING lists in a rule", "0A000")
     if returning and conditional:
@@ -347,7 +345,7 @@ def _unmarked(node: Any) -> Any:
 
 def _with_columns(ddl: Ddl, node: Node) -> Node:
     """An INSERT with the names of the columns that its VALUES are for."""
-    found, lists = find(ddl, node["relation"]), node["selectStmt"]["SelectStmt"].get("valuesLists")
+    found, lists = find(ddl, node["relation"]), node.get("selectStmt", {}).get("SelectStmt", {}).get("valuesLists")
     if "cols" in node or lists is None or not isinstance(found, Table | View):
         return node
     names = [column.name for column in shown_columns(found)][: len(lists[0]["List"]["items"])]

@@ -45,6 +45,10 @@ def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str 
         known_routine = snapshot.routines.get(oid)
         if known_routine is not None:
             return known_routine.routine.comment
+    if catalog in (None, "pg_operator"):
+        known_operator = next((own for _, own in snapshot.routines.operators() if own.oid == oid), None)
+        if known_operator is not None:
+            return known_operator.comment
     known_object = snapshot.objects.get(oid) if catalog in _OF_NAMED_OBJECTS else None
     if known_object is not None:
         return known_object.comment

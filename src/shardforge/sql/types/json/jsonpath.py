@@ -47,6 +47,10 @@ class JsonPath:
     lax: bool
     has_keyvalue: bool
 
+    def __str__(self) -> str:
+        """The text by which a path is stored."""
+        return format_path(self)
+
 
 _PRIORITY = {
     "||": 0,
