@@ -23,6 +23,7 @@ EXPRESSIONS: tuple[type, ...] = (
     tree.AggregateCall,
     tree.WindowCall,
     tree.SortKey,
+    tree.XmlColumn,
     *JSON_PARTS,
 )
 

@@ -35,7 +35,6 @@ _WORDS: Final = {
     "JsonParseExpr": "JSON()",
     "JsonScalarExpr": "JSON_SCALAR",
     "JsonSerializeExpr": "JSON_SERIALIZE",
-    "RangeTableFunc": "XMLTABLE",
     "XmlSerialize.indent": "INDENT in XMLSERIALIZE",
 }
 """What users call the nodes and fields that are refused."""

@@ -61,7 +61,8 @@ _EXPRESSIONS: Final = {
     " subLinkType=(EXISTS_SUBLINK|ALL_SUBLINK|ANY_SUBLINK|EXPR_SUBLINK|ARRAY_SUBLINK)",
     "TypeCast": "arg typeName:TypeName",
     "TypeName": "names setof pct_type typmods arrayBounds",
-    "XmlExpr": f"op name named_args args {_XML_OPTION}",
+    "XmlExpr": f"name named_args args {_XML_OPTION}"
+    " op=IS_(XMLCONCAT|XMLELEMENT|XMLFOREST|XMLPARSE|XMLPI|XMLROOT|DOCUMENT)",
     "XmlSerialize": f"expr typeName:TypeName {_XML_OPTION}",
 }
 
@@ -117,6 +118,8 @@ _QUERIES: Final = {
     "OnConflictClause": "infer:InferClause targetList whereClause action=ONCONFLICT_(NOTHING|UPDATE)",
     "RangeFunction": "ordinality functions alias:Alias coldeflist",
     "RangeSubselect": "lateral subquery alias:Alias",
+    "RangeTableFunc": "docexpr rowexpr namespaces columns alias:Alias",
+    "RangeTableFuncCol": "colname typeName:TypeName for_ordinality is_not_null colexpr coldefexpr",
     "RangeTableSample": "relation method args repeatable",
     "RangeVar": "catalogname schemaname relname inh alias:Alias relpersistence=(p|u|t)",
     "ResTarget": "name indirection val",
@@ -297,6 +300,7 @@ IMPLIED: Final = {
     "NamedArgExpr": "argnumber",
     "PublicationObjSpec": "pubobjtype=PUBLICATIONOBJ_(TABLE|TABLES_IN_SCHEMA|TABLES_IN_CUR_SCHEMA)",
     "RangeFunction": "lateral is_rowsfrom",
+    "RangeTableFunc": "lateral",
     "RowExpr": "row_format=COERCE_(EXPLICIT_CALL|IMPLICIT_CAST)",
     "TypeName": "typemod",
     "VariableSetStmt": "jumble_args",

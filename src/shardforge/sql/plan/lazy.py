@@ -85,6 +85,8 @@ def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
                 undecided = (*undecided, _goes_on(value, arg))[-_GUARDS_MAX:]
         case JsonBehavior(value=arg) | JsonVariable(arg=arg):
             yield arg, (UNTOLD,)
+        case tree.XmlColumn(path=path, default=default):
+            yield (path, default), (UNTOLD,)
         case tree.RowCompare(left=left, right=right):
             yield from (((left[0], right[0]), ()), ((left[1:], right[1:]), (UNTOLD,)))
         case tree.Call(proc=proc, strict=False, args=args) if proc >= FIRST_USER_OID:

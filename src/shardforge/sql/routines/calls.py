@@ -8,14 +8,15 @@ Source: PostgreSQL 15, src/backend/commands/functioncmds.c (ExecuteCallStmt, Exe
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
-from shardforge.scheduler.yielding import wait_here
+from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.yielding import wait_here, yield_point
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.expressions import polymorphic
@@ -29,7 +30,7 @@ from shardforge.sql.catalog.trigger_functions import function_for
 from shardforge.sql.catalog.typenames import has_stored_types, name_types
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.spilling.held_rows import HeldRows, mapped
+from shardforge.sql.execute.spilling.held_rows import HeldRows, batches_of, let_go, mapped
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import checked, parse
 from shardforge.sql.parse.backslashes import with_escapes
@@ -40,7 +41,7 @@ from shardforge.sql.routines.conversion import Given, as_row, converted
 from shardforge.sql.routines.fragments import meaning_of, truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.host import Host
-from shardforge.sql.routines.provided import PROVIDED
+from shardforge.sql.routines.provided import OPEN_QUERY, PROVIDED, require_query
 from shardforge.sql.routines.python import PYTHON, Interpreter, as_result
 from shardforge.sql.routines.raising import where
 from shardforge.sql.routines.sql_bodies import Arguments, as_expression, run_sql
@@ -192,6 +193,24 @@ class Routines:
             return plan.function((), Given(self._host.context().eval, arguments))
         except RecursionError:
             raise too_deep() from None
+
+    def query(self, text: str) -> tuple[Sequence[OutputColumn], Iterable[Sequence[Any]]]:
+        """The columns and rows of a query that a built-in function runs. Raises: 0A000 if it would change something."""
+        for statement in parse(text):
+            require_query(statement.node)
+        name = self.call(Use(OPEN_QUERY, (oids.TEXT,), oids.TEXT), (text,))
+        cursor = self._host.cursors.pop(name)
+        try:
+            return cursor.columns, _taken(wait_here(cursor.forward(None)))
+        finally:
+            wait_here(cursor.close())
+
+    def fetch(self, cursor: str, count: int) -> tuple[Sequence[OutputColumn], Iterable[Sequence[Any]]]:
+        """The columns of a cursor, and its next rows. Raises: 34000."""
+        found = self._host.cursors.get(cursor)
+        if found is None:
+            raise QueryError(f'cursor "{cursor}" does not exist', "34000")
+        return found.columns, _taken(wait_here(found.forward(count))) if count > 0 else ()
 
     def in_field_domains(self, row: Record, type_oid: int) -> None:
         """Check the fields of a row that a function has made against their domains. Raises: 23502, 23514."""
@@ -429,6 +448,18 @@ def _meant(type_oid: int, given: Sequence[tuple[int, int]]) -> int:
     if type_oid not in polymorphic.TYPES:
         return type_oid
     return polymorphic.enforce([own for own, _ in given], [declared for _, declared in given], type_oid)[1]
+
+
+def _taken(rows: Sequence[Any]) -> list[Any]:
+    """The rows of a cursor's move as a list, which needs no closing."""
+    taken: list[Any] = Pile()
+    try:
+        for batch in batches_of(rows):
+            taken += batch
+            yield_point()
+    finally:
+        let_go(rows)
+    return taken
 
 
 def _differs(routine: Routine) -> bool:

@@ -1,6 +1,6 @@
 """PostgreSQL's functions that run SQL that they are given, written in PL/pgSQL.
 
-In each the text stands behind UNION ALL, which checks how many columns it returns, and of what types.
+In those of text search, the text stands behind UNION ALL, which checks how many columns it returns, and of what types.
 Source: PostgreSQL 15, src/backend/utils/adt/{tsvector_op,tsquery_rewrite}.c.
 """
 
@@ -8,13 +8,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.functions.contrib.tablefunc import TEXT_ROWS
 from shardforge.sql.functions.textsearch.queries import REWRITE, STATISTICS, STATISTICS_BY_WEIGHT
+from shardforge.sql.parse import Node
 from shardforge.sql.types import oids
 
 _PG_CATALOG: Final = 11
+_CHANGES: Final = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 
 _STATISTICS_SOURCE: Final = r"""
 begin
@@ -64,11 +67,32 @@ begin
 end
 """
 
+OPEN_QUERY: Final = 2924
+"""query_to_xml, whose place the function takes that opens a cursor for a query which may change nothing."""
+_OPEN_QUERY_SOURCE: Final = """
+declare
+  opened refcursor;
+begin
+  open opened for execute query;
+  return opened;
+end
+"""
+
 _COUNTS: Final = (
     Parameter("word", oids.TEXT, "o"),
     Parameter("ndoc", oids.INT4, "o"),
     Parameter("nentry", oids.INT4, "o"),
 )
+
+
+def require_query(node: Node) -> None:
+    """Raises: 0A000 unless the statement, and each in its WITH, only reads."""
+    ((kind, inner),) = node.items()
+    word = kind.removesuffix("Stmt").upper() if kind in _CHANGES else "this statement"
+    if kind != "SelectStmt" or "intoClause" in inner:
+        raise QueryError(f"{word} is not allowed in a non-volatile function", "0A000")
+    for item in inner.get("withClause", {}).get("ctes", []):
+        require_query(item["CommonTableExpr"]["ctequery"])
 
 
 def _statistics(oid: int, source: str, *parameters: str) -> Routine:
@@ -96,6 +120,16 @@ PROVIDED: Final = {
         source=_REWRITE_SOURCE,
         parameters=(Parameter("tree", oids.TSQUERY), Parameter("pairs", oids.TEXT)),
         result_type=oids.TSQUERY,
+    ),
+    OPEN_QUERY: Routine(
+        id=OPEN_QUERY,
+        name="query_to_xml",
+        schema_id=_PG_CATALOG,
+        language="plpgsql",
+        source=_OPEN_QUERY_SOURCE,
+        parameters=(Parameter("query", oids.TEXT),),
+        result_type=oids.TEXT,
+        volatility="s",
     ),
     TEXT_ROWS: Routine(
         id=TEXT_ROWS,

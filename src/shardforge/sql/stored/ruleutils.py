@@ -30,9 +30,12 @@ from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
+from shardforge.sql.types.xml import sql_name
 
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
+STANDALONE: Final = (", STANDALONE YES", ", STANDALONE NO", ", STANDALONE NO VALUE", "")
+"""The ends of XMLROOT, by the number that the grammar gives each."""
 _BEFORE_CASE: Final = re.compile(" *\0")
 """Matches the mark before a CASE, where PostgreSQL begins a line."""
 
@@ -168,6 +171,13 @@ class _Printer:
                 return f"({self.show(e.arg)} COLLATE {collation})"
             case tree.RowCompare():
                 return f"(ROW({self._list(e.left)}) {e.op} ROW({self._list(e.right)}))"
+            case _:
+                return self._of_documents(e)
+
+    def _of_documents(self, e: tree.Expression) -> str:
+        match e:
+            case tree.XmlValue():
+                return self._xml(e)
             case _ if isinstance(e, JsonExpression):
                 return JsonSyntax(self.show, _type_or_domain).text(e)
             case _:
@@ -229,6 +239,23 @@ class _Printer:
             raise unsupported("selecting a field of a record in a stored expression")
         row, name = self.show(e.arg), stored_field(e.arg.type, e.offset, e.type, e.typmod)
         return f"{row if isinstance(e.arg, tree.FieldSelect) else f'({row})'}.{quote_identifier(name)}"
+
+    def _xml(self, e: tree.XmlValue) -> str:
+        args = [self.show(arg) for arg in e.args]
+        if e.kind == "is document":
+            return f"({args[0]} IS DOCUMENT)"
+        if e.kind == "document":
+            return f"(XMLSERIALIZE(DOCUMENT {args[0]} AS text))::xml"
+        if e.kind.startswith("parse"):
+            return f"XMLPARSE({'CONTENT' if e.kind == 'parse' else 'DOCUMENT'} {args[0]} STRIP WHITESPACE)"
+        if e.kind == "root":
+            return f"XMLROOT({args[0]}, VERSION {args[1]}{STANDALONE[int(args[2])]})"
+        pairs = zip(e.named, e.names, strict=True)
+        named = [f"{self.show(value)} AS {quote_identifier(sql_name(name))}" for value, name in pairs]
+        if named and e.kind == "element":
+            named = [f"XMLATTRIBUTES({', '.join(named)})"]
+        own = [f"NAME {quote_identifier(sql_name(e.name))}"] if e.name else []
+        return f"XML{e.kind.upper()}({', '.join([*own, *named, *args])})"
 
     def _boolean(self, e: tree.BoolOp) -> str:
         if e.op == "not":
@@ -304,6 +331,7 @@ def _keyword(text: str) -> Callable[[_Printer, tree.Call], str]:
 
 _SQL_SYNTAX: Final[dict[str, Callable[[_Printer, tree.Call], str]]] = {
     "extract": _extract,
+    "xmlexists": lambda printer, e: "XMLEXISTS(({}) PASSING ({}))".format(*map(printer.show, e.args)),
     "timezone": _timezone,
     **{
         word.lower(): _keyword(word)

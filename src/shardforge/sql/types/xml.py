@@ -17,12 +17,30 @@ _DECLARATION: Final = re.compile(r"<\?xml\s", re.ASCII)
 _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']", re.ASCII)
 _VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']", re.ASCII)
 _SPACE: Final = re.compile(r"\s*+", re.ASCII)
+_ODD: Final = re.compile(r"^:|_(?=x)|[^\w.:-]|^[\d.-]")
+"""Matches characters that cannot stand in an XML name, or that look as if they had been escaped."""
+_ESCAPED: Final = re.compile(r"_x([0-9A-F]{4,6})_")
 _PIECE: Final = 1 << 17
 """Expat reads this many characters in a few milliseconds."""
 _TOKEN_BYTES_MAX: Final = 10_000_000
 """The size limit of a tag or comment, as in libxml2. Expat rereads an unfinished one with each piece."""
 _KEPT_MAX: Final = 100_000
 """Different names, and elements in one another: expat moves and frees its tables of them in one call."""
+
+
+def xml_name(identifier: str, *, column: bool) -> str:
+    """An identifier as a name in XML; that of a column also without colons and `xml` at its beginning."""
+    name = _ODD.sub(lambda found: f"_x{ord(found[0]):04X}_", identifier)
+    if column:
+        name = name.replace(":", "_x003A_")
+        if name[:3].lower() == "xml":
+            name = f"_x{ord(name[0]):04X}_{name[1:]}"
+    return name
+
+
+def sql_name(name: str) -> str:
+    """The identifier that a name in XML was made of."""
+    return _ESCAPED.sub(lambda found: chr(int(found[1], 16)), name)
 
 
 def declaration_end(text: str, start: int = 0) -> int:

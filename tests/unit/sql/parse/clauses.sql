@@ -153,6 +153,7 @@ DROP SUBSCRIPTION IF EXISTS feed
 SELECT -1, 1.5, true, 'a', B'1', NULL, ARRAY[1], (ARRAY[1])[1:2], 1 IN (1), true IS NOT TRUE AND 1 IS NULL, CASE 1 WHEN 1 THEN 2 ELSE 3 END
 SELECT coalesce(1), 'a' COLLATE "C", greatest(1), twice(n => 1), ROW(1), current_time(2), 1 = ANY (SELECT 1), '1'::numeric(3)::text, '{}'::int[]
 SELECT xmlelement(NAME a, xmlattributes(1 AS b), 'c'), xmlparse(DOCUMENT '<a/>'), xmlserialize(DOCUMENT '<a/>' AS text)
+SELECT * FROM xmltable(xmlnamespaces('u:' AS u), 'a' PASSING '<a/>' COLUMNS n FOR ORDINALITY, b int PATH 'c' DEFAULT 1 NOT NULL) t
 SELECT count(*) FILTER (WHERE a > 0), array_agg(DISTINCT a ORDER BY a DESC NULLS LAST), mode() WITHIN GROUP (ORDER BY a USING >), grouping(b) FROM ONLY t GROUP BY DISTINCT ROLLUP (b) HAVING true
 SELECT DISTINCT ON (a) t.*, sum(a) OVER (w ORDER BY a ROWS BETWEEN 1 PRECEDING AND 2 FOLLOWING) FROM shardforge.public.t WINDOW w AS (PARTITION BY b) ORDER BY a OFFSET 1 FETCH FIRST 1 ROW WITH TIES
 SELECT * FROM (k NATURAL JOIN u) j (x), t JOIN v USING (a) AS both_sides LEFT JOIN LATERAL (SELECT t.b) q ON true

@@ -190,7 +190,7 @@ def test_the_table_fits_the_parser() -> None:
                 free.add(field.enum_type.name)
             elif field.message_type is not None and rule != "?":
                 assert (rule or "Node") == field.message_type.name, (kind, name)
-    assert free == {"AlterTableType", "ObjectType", "SQLValueFunctionOp", "XmlExprOp"}
+    assert free == {"AlterTableType", "ObjectType", "SQLValueFunctionOp"}
 
 
 def lists_of_options(statement: Statement) -> list[list[Node]]:

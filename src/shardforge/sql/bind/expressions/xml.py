@@ -5,7 +5,6 @@ Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformXmlExpr), utils
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from shardforge.sql.bind.dispatch import bind, binds, location_of
@@ -15,6 +14,7 @@ from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Expression, XmlValue
 from shardforge.sql.bind.typenames import type_of_node
 from shardforge.sql.types import oids
+from shardforge.sql.types.xml import xml_name
 
 _KINDS: Final = {
     "IS_XMLELEMENT": "element",
@@ -22,6 +22,7 @@ _KINDS: Final = {
     "IS_XMLCONCAT": "concat",
     "IS_XMLPARSE": "parse",
     "IS_XMLPI": "pi",
+    "IS_XMLROOT": "root",
     "IS_DOCUMENT": "is document",
 }
 _OPERANDS: Final = {
@@ -30,25 +31,11 @@ _OPERANDS: Final = {
     "pi": (oids.TEXT, "XMLPI"),
     "is document": (oids.XML, "IS DOCUMENT"),
 }
-_ODD: Final = re.compile(r"^:|_(?=x)|[^\w.:-]|^[\d.-]")
-"""Matches characters that cannot stand in an XML name, or that look as if they had been escaped."""
-
-
-def xml_name(identifier: str, *, column: bool) -> str:
-    """An identifier as a name in XML; that of a column also without colons and `xml` at its beginning."""
-    name = _ODD.sub(lambda found: f"_x{ord(found[0]):04X}_", identifier)
-    if column:
-        name = name.replace(":", "_x003A_")
-        if name[:3].lower() == "xml":
-            name = f"_x{ord(name[0]):04X}_{name[1:]}"
-    return name
 
 
 @binds("XmlExpr")
 def _bind_xml(scope: Scope, node: Node) -> Expression:
-    kind, location = _KINDS.get(node["op"]), node.get("location", 0)
-    if kind is None:
-        raise scope.shared.unsupported(node["op"].removeprefix("IS_"), location)
+    kind, location = _KINDS[node["op"]], node.get("location", 0)
     if kind == "parse" and node.get("xmloption") == "XMLOPTION_DOCUMENT":
         kind = "parse document"
     names, named = [], []
@@ -64,7 +51,10 @@ def _bind_xml(scope: Scope, node: Node) -> Expression:
             raise scope.shared.error(f'XML attribute name "{names[-1]}" appears more than once', "42601", location)
     items = node.get("args", [])[: 1 if kind.startswith("parse") else None]
     operand = _OPERANDS.get(kind.removesuffix(" document") if kind.startswith("parse") else kind)
-    if operand is None:
+    if kind == "root":  # the grammar adds a number for what STANDALONE says
+        typed = zip(items, (oids.XML, oids.TEXT, oids.INT4), strict=True)
+        args = [coerce_to_specific(scope, bind(scope, item), oid, "XMLROOT", location_of(item)) for item, oid in typed]
+    elif operand is None:
         args = [_text_if_unknown(scope, bind(scope, item)) for item in items]
     else:
         args = [coerce_to_specific(scope, bind(scope, item), *operand, location_of(item)) for item in items]

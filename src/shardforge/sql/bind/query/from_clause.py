@@ -21,7 +21,7 @@ from shardforge.sql.bind.expressions.casts import (
 )
 from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.partitions import table_item
-from shardforge.sql.bind.query.from_functions import bind_given_rows, bind_range_function
+from shardforge.sql.bind.query.from_functions import bind_given_rows, bind_range_function, bind_table_construct
 from shardforge.sql.bind.query.from_items import (
     CteItem,
     JoinItem,
@@ -34,7 +34,6 @@ from shardforge.sql.bind.query.from_items import (
 from shardforge.sql.bind.query.sampling import sample
 from shardforge.sql.bind.row_security import visible_rows
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
-from shardforge.sql.bind.sqljson.table import bind_json_table
 from shardforge.sql.bind.tree import (
     BoolOp,
     Coalesce,
@@ -130,8 +129,12 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
             unqualified = not inner.get("qualified")  # the rows of a rule are no part of `*`
             alias = item.alias if "alias" in inner else None
             return item, [Visible(alias, item.columns, item, alias is not None, unqualified)]
-        if kind in ("RangeFunction", "JsonTable"):
-            item = bind_json_table(scope, inner) if kind == "JsonTable" else bind_range_function(scope, inner)
+        if kind in ("RangeFunction", "JsonTable", "RangeTableFunc"):
+            item = (
+                bind_range_function(scope, inner)
+                if kind == "RangeFunction"
+                else bind_table_construct(scope, kind, inner)
+            )
             rename_columns(scope, item, inner.get("alias"))
             return item, [Visible(item.alias, item.columns, item)]
         if kind == "JoinExpr":

@@ -1,4 +1,4 @@
-"""Functions in FROM: one or several side by side, with ordinality and column definition lists.
+"""Functions in FROM: one or several side by side, with ordinality and column definition lists; table constructs.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeFunction), parse_relation.c
 (addRangeTableEntryForFunction).
@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeFunction
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from shardforge.sql import pgdata
@@ -14,15 +15,20 @@ from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.expressions.rows import output_fields, relation_fields
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.query.from_items import FunctionItem, RangeItem
+from shardforge.sql.bind.query.xml_table import bind_xml_table
 from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Scope
-from shardforge.sql.bind.tree import Call, ColumnId, Expression, FieldChecks, FunctionScan, Param
+from shardforge.sql.bind.sqljson.table import bind_json_table
+from shardforge.sql.bind.tree import Call, ColumnId, Expression, FieldChecks, FunctionScan, Param, XmlColumn, XmlTable
+from shardforge.sql.bind.tree.sqljson import JsonColumn
 from shardforge.sql.bind.typenames import strings, type_of_node, written_type
 from shardforge.sql.bind.walk import field_names, has_set
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Table, fields_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
+
+_COLUMNS_MAX = 1664
 
 
 def bind_range_function(scope: Scope, node: Node) -> RangeItem:
@@ -90,6 +96,36 @@ def _declared(record: Expression, fields: Fields) -> Expression:
     if isinstance(record, Call):
         return replace(record, columns=tuple(fields))
     return FieldChecks(record, tuple(type_oid for _, type_oid, _ in fields), (), oids.RECORD)
+
+
+def bind_table_construct(scope: Scope, kind: str, node: Node) -> RangeItem:
+    """JSON_TABLE or XMLTABLE, by the kind of its node."""
+    before = scope.clause, scope.lateral_active, scope.has_srf
+    scope.clause, scope.lateral_active = "from_function", True
+    try:
+        table = bind_json_table(scope, node) if kind == "JsonTable" else bind_xml_table(scope, node)
+    finally:
+        scope.clause, scope.lateral_active, scope.has_srf = before
+    name = "xmltable" if isinstance(table, XmlTable) else "json_table"
+    columns: Sequence[XmlColumn | JsonColumn] = (
+        table.columns if isinstance(table, XmlTable) else table.rows.all_columns()
+    )
+    shared, location = scope.shared, node.get("location", 0)
+    if has_set(table):
+        raise shared.error("set-valued function called in context that cannot accept a set", "0A000", location)
+    if len(columns) > _COLUMNS_MAX:
+        raise shared.error(f"functions in FROM can return at most {_COLUMNS_MAX} columns", "54011", location)
+    if shared.env.meanings is not None:
+        shared.env.meanings.values[id(node)] = table
+    ids = tuple(shared.new_column() for _ in columns)
+    item = FunctionItem(node.get("alias", {}).get("aliasname", name), lambda: FunctionScan((table,), (ids,)))
+    item.aliased, item.lateral = "alias" in node, True
+    item.columns = [
+        RangeColumn(column.name, column.type, column.typmod, item, 0, place + 1, ids[place])
+        for place, column in enumerate(columns)
+    ]
+    scope.own.update(zip(ids, item.columns, strict=True))
+    return item
 
 
 def _collate(scope: Scope, column: ColumnId, type_oid: int, definition: Node) -> None:

@@ -7,48 +7,19 @@ from itertools import count
 
 from shardforge.encoding.json_texts import json_string
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind import walk
 from shardforge.sql.bind.expressions.coercion import element_of
-from shardforge.sql.bind.query.from_items import FunctionItem, RangeItem
-from shardforge.sql.bind.scope import Node, RangeColumn, Scope
+from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.sqljson.clauses import DOCUMENTS, bind_document, bind_variables, format_of, returned_type
 from shardforge.sql.bind.sqljson.queries import behavior_words, bind_path, bind_result
-from shardforge.sql.bind.tree import Const, Expression, FunctionScan
+from shardforge.sql.bind.tree import Const, Expression
 from shardforge.sql.bind.tree.sqljson import JsonColumn, JsonRows, JsonTable
 from shardforge.sql.types import oids
 from shardforge.sql.types.json.jsonpath import parse_path
 from shardforge.sql.types.registry import is_row_type
 
-_COLUMNS_MAX = 1664
 
-
-def bind_json_table(scope: Scope, node: Node) -> RangeItem:
+def bind_json_table(scope: Scope, node: Node) -> JsonTable:
     """A JsonTable node."""
-    before = scope.clause, scope.lateral_active, scope.has_srf
-    scope.clause, scope.lateral_active = "from_function", True
-    try:
-        table = _table(scope, node)
-    finally:
-        scope.clause, scope.lateral_active, scope.has_srf = before
-    shared, columns, location = scope.shared, table.rows.all_columns(), node.get("location", 0)
-    if walk.has_set(table):
-        raise shared.error("set-valued function called in context that cannot accept a set", "0A000", location)
-    if len(columns) > _COLUMNS_MAX:
-        raise shared.error(f"functions in FROM can return at most {_COLUMNS_MAX} columns", "54011", location)
-    if shared.env.meanings is not None:
-        shared.env.meanings.values[id(node)] = table
-    ids = tuple(shared.new_column() for _ in columns)
-    item = FunctionItem(node.get("alias", {}).get("aliasname", "json_table"), lambda: FunctionScan((table,), (ids,)))
-    item.aliased, item.lateral = "alias" in node, True
-    item.columns = [
-        RangeColumn(column.name, column.type, column.typmod, item, 0, place + 1, ids[place])
-        for place, column in enumerate(columns)
-    ]
-    scope.own.update(zip(ids, item.columns, strict=True))
-    return item
-
-
-def _table(scope: Scope, node: Node) -> JsonTable:
     raises = behavior_words(scope, node, "on_error", ("EMPTY ARRAY", "ERROR")) == "ERROR"
     taken: set[str] = set()
     for name, location in _names(node):

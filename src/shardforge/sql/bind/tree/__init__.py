@@ -58,6 +58,8 @@ from shardforge.sql.bind.tree.expressions import (
     Subquery,
     Subscript,
     SubscriptAssignment,
+    XmlColumn,
+    XmlTable,
     XmlValue,
     keyed,
 )
@@ -159,6 +161,8 @@ __all__ = [
     "WindowCall",
     "With",
     "Within",
+    "XmlColumn",
+    "XmlTable",
     "XmlValue",
     "keyed",
 ]

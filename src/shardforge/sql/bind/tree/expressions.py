@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NewType, TypeAlias
 from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import Order, key_type, names_in
 
 if TYPE_CHECKING:
@@ -150,6 +151,32 @@ class XmlValue:
     named: tuple[Expression, ...]
     args: tuple[Expression, ...]
     type: int
+    typmod: int = -1
+
+
+@tree_node
+class XmlColumn:
+    """A column of XMLTABLE. `read` makes its value of a `Placeholder` of text. FOR ORDINALITY has no `path`."""
+
+    name: str
+    path: Expression | None
+    read: Expression | None
+    default: Expression | None
+    not_null: bool
+    type: int
+    typmod: int = -1
+
+
+@tree_node
+class XmlTable:
+    """XMLTABLE, as the function of a FunctionScan. `path` finds its rows. The DEFAULT namespace has the prefix ""."""
+
+    document: Expression
+    prefixes: tuple[str, ...]
+    uris: tuple[Expression, ...]
+    path: Expression
+    columns: tuple[XmlColumn, ...]
+    type: int = oids.RECORD
     typmod: int = -1
 
 
@@ -470,6 +497,7 @@ Expression: TypeAlias = (
     | CollatedCall
     | RowFact
     | XmlValue
+    | XmlTable
     | JsonExpression
     | BoolOp
     | NullTest

@@ -1,14 +1,20 @@
-"""XMLELEMENT and its kin: values into XML text."""
+"""XMLELEMENT and its kin: values into XML text. XMLTABLE: XML text into rows."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeAlias
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
+from shardforge.sql.bind.expressions.coercion import category
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles
-from shardforge.sql.functions.xml import attribute, element_text, joined, text_writer
+from shardforge.sql.functions.xml.document import ROOT, read_document
+from shardforge.sql.functions.xml.path import Evaluator
+from shardforge.sql.functions.xml.path_syntax import Term, parse_path
+from shardforge.sql.functions.xml.queries import column_text
+from shardforge.sql.functions.xml.values import attribute, element_text, joined, text_writer, with_declaration
 from shardforge.sql.types import oids
 from shardforge.sql.types.xml import parse_xml, problem_of
 
@@ -66,6 +72,11 @@ def _instruction(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]
     return f"<?{node.name} {given[0].lstrip(' ')}?>"
 
 
+def _root(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
+    text, version, choice = given
+    return None if text is None else with_declaration(text, version or "", ("yes", "no", "", None)[choice])
+
+
 _MAKERS: dict[str, Make] = {
     "element": _element,
     "forest": _forest,
@@ -75,6 +86,7 @@ _MAKERS: dict[str, Make] = {
     "document": _document,
     "is document": _is_document,
     "pi": _instruction,
+    "root": _root,
 }
 
 
@@ -100,3 +112,66 @@ def _as_text(arg: tree.Expression, layout: Layout, *, escape: bool) -> Function:
         return None if found is None else write(ctx.eval.settings, found)
 
     return text
+
+
+def xml_table(node: tree.XmlTable) -> Callable[[Any, Any], Iterator[Any]]:
+    """A function that gives the rows of an XMLTABLE; of a single column, its values."""
+    document, row_path = compile_expression(node.document, {}), compile_expression(node.path, {})
+    uris = [compile_expression(uri, {}) for uri in node.uris]
+    columns = [_Column(column) for column in node.columns]
+
+    def table(row: Any, ctx: Any) -> Iterator[Any]:
+        text = document(row, ctx)
+        if text is None:
+            return
+        evaluator = Evaluator(read_document(text), _namespaces(node.prefixes, [uri(row, ctx) for uri in uris]))
+        of_rows = _parsed(row_path(row, ctx), "row", "42601")
+        paths = [column.path(ctx) for column in columns]
+        found = evaluator.at(ROOT, of_rows)
+        for number, current in enumerate(found if isinstance(found, list) else (), 1):
+            yield_point()
+            values = [
+                number if path is None else column.value(evaluator, current, path, ctx)
+                for column, path in zip(columns, paths, strict=True)
+            ]
+            yield values if len(values) > 1 else values[0]
+
+    return table
+
+
+def _namespaces(prefixes: Sequence[str], uris: Sequence[Any]) -> dict[str, str]:
+    if None in uris:
+        raise QueryError("namespace URI must not be null", "22004")
+    if "" in prefixes:
+        raise unsupported("DEFAULT namespace")
+    return dict(zip(prefixes, uris, strict=True))
+
+
+def _parsed(path: str | None, what: str, sqlstate: str) -> Term:
+    if path is None:
+        raise QueryError(f"{what} filter expression must not be null", "22004")
+    if not path:
+        raise QueryError(f"{what} path filter must not be empty string", "22000")
+    return parse_path(path, sqlstate)
+
+
+class _Column:
+    """A column of XMLTABLE. Its path is computed once for a document, and its default for each row that needs it."""
+
+    def __init__(self, node: tree.XmlColumn) -> None:
+        self._node = node
+        self._is_number = category(node.type) == "N"
+        self._path, self._read, self._default = (
+            compile_expression(part or tree.Const(None, oids.TEXT), {}) for part in (node.path, node.read, node.default)
+        )
+
+    def path(self, ctx: Any) -> Term | None:
+        return None if self._node.path is None else _parsed(self._path((), ctx), "column", "22000")
+
+    def value(self, evaluator: Evaluator, current: int, path: Term, ctx: Any) -> Any:
+        found, is_xml = evaluator.at(current, path), self._node.type == oids.XML
+        text = column_text(evaluator.document, found, is_xml=is_xml, is_number=self._is_number)
+        value = self._default((), ctx) if text is None else self._read((text,), ctx)
+        if value is None and self._node.not_null:
+            raise QueryError(f'null is not allowed in column "{self._node.name}"', "22004")
+        return value

@@ -18,6 +18,7 @@ from shardforge.sql.execute.cursors import Cursor, Pace, Staged
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.expressions.sqljson import json_table
+from shardforge.sql.execute.expressions.xml import xml_table
 from shardforge.sql.execute.listed_rows import listed_rows
 from shardforge.sql.execute.operators.basic import Operator, goal_of_left
 from shardforge.sql.execute.rows import has_effects
@@ -131,6 +132,8 @@ def _source(function: Expression) -> SetFunction:
         return listed_rows(function)
     if isinstance(function, JsonTable):
         return json_table(function)
+    if isinstance(function, tree.XmlTable):
+        return xml_table(function)
     if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
         return _given_rows(function.index)
     if isinstance(function, tree.Call) and function.columns:

@@ -16,17 +16,18 @@ from shardforge.sql.bind.expressions.coercion import array_type_of
 from shardforge.sql.bind.expressions.range_calls import is_constructor
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate
 from shardforge.sql.bind.expressions.windows import ENDS, EXCLUDES, GROUPS, NONDEFAULT, ROWS, STARTS
-from shardforge.sql.bind.expressions.xml import xml_name
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.routines import proc_row, resolve
 from shardforge.sql.bind.scope import Node
-from shardforge.sql.bind.typenames import lookup_type, strings, type_of_node
+from shardforge.sql.bind.typenames import lookup_type, strings, type_of_node, written_type
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.stored.printer.state import Printer, prints
 from shardforge.sql.stored.printer.terms import Kind, Term
+from shardforge.sql.stored.ruleutils import STANDALONE
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
+from shardforge.sql.types.xml import xml_name
 
 _BETWEEN: Final = 0x10
 """The bit of a frame's options that says that both ends are written."""
@@ -147,6 +148,8 @@ def _sql_syntax(p: Printer, row: pgdata.ProcRow, args: Sequence[Node]) -> str | 
         return f"({p.operand(terms[0], Kind.OPEN)} IS {' '.join([*words[1:], 'NORMALIZED'])})"
     if name == "normalize":
         return f"NORMALIZE({', '.join([texts[0], *words[1:]])})"
+    if name == "xmlexists":
+        return f"XMLEXISTS(({texts[0]}) PASSING ({texts[1]}))"
     if name == "pg_collation_for":
         return f"COLLATION FOR ({texts[0]})"
     if name == "position":
@@ -238,6 +241,10 @@ def _xml(p: Printer, node: Node) -> Term:
         keeps = args[1]["A_Const"]["boolval"].get("boolval")
         text = f"{_xml_option(node)} {p.shown(args[0]).text} {'PRESERVE' if keeps else 'STRIP'} WHITESPACE"
         return Term(f"XMLPARSE({text})", Kind.CLOSED)
+    if word == "XMLROOT":
+        version = "NO VALUE" if args[1].get("A_Const", {}).get("isnull") else p.hidden(args[1]).text
+        alone = STANDALONE[args[2]["A_Const"]["ival"].get("ival", 0)]
+        return Term(f"XMLROOT({p.shown(args[0]).text}, VERSION {version}{alone})", Kind.CLOSED)
     parts = [f"NAME {quote_identifier(node['name'])}"] if "name" in node else []
     named = ", ".join(_xml_value(p, item["ResTarget"]) for item in node.get("named_args", []))
     if named:
@@ -262,3 +269,33 @@ def _xml_serialize(p: Printer, node: Node) -> Term:
     name = p.reader.type_name(target, typmod)
     term = Term(f"XMLSERIALIZE({_xml_option(node)} {p.shown(node['expr']).text} AS {name})", Kind.CLOSED)
     return term if target == oids.TEXT else p.cast(term, oids.TEXT, target, typmod)
+
+
+def xml_table_text(p: Printer, node: Node) -> str:
+    """An XMLTABLE without its alias."""
+    namespaces = ", ".join(_xml_namespace(p, item["ResTarget"]) for item in node.get("namespaces", []))
+    start = f"XMLNAMESPACES ({namespaces}), " if namespaces else ""
+    rows = f"({p.hidden(node['rowexpr']).text}) PASSING ({p.hidden(node['docexpr']).text})"
+    table = p.meanings.values[id(node)]
+    assert isinstance(table, tree.XmlTable), "each kind of node is bound in one way"
+    pairs = zip(node["columns"], table.columns, strict=True)
+    columns = ", ".join(_xml_column(p, item["RangeTableFuncCol"], bound) for item, bound in pairs)
+    return f"XMLTABLE({start}{rows} COLUMNS {columns})"
+
+
+def _xml_namespace(p: Printer, target: Node) -> str:
+    uri = p.hidden(target["val"]).text
+    return f"{uri} AS {quote_identifier(target['name'])}" if "name" in target else f"DEFAULT {uri}"
+
+
+def _xml_column(p: Printer, column: Node, bound: tree.XmlColumn) -> str:
+    name = quote_identifier(column["colname"])
+    if column.get("for_ordinality"):
+        return f"{name} FOR ORDINALITY"
+    target = written_type(p.writer_scope.shared, column["typeName"])
+    text = f"{name} {p.reader.type_name(target.domain or target.oid, -1 if target.domain else target.typmod)}"
+    if bound.default is not None:
+        text += f" DEFAULT ({p.converted(column['coldefexpr'], bound.default).text})"
+    if "colexpr" in column:
+        text += f" PATH ({p.hidden(column['colexpr']).text})"
+    return text + " NOT NULL" * bool(column.get("is_not_null"))

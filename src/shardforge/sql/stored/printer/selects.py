@@ -17,7 +17,7 @@ from shardforge.sql.bind.typenames import strings, written_type
 from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema
-from shardforge.sql.stored.printer.function_calls import direction, key_text, window_text
+from shardforge.sql.stored.printer.function_calls import direction, key_text, window_text, xml_table_text
 from shardforge.sql.stored.printer.range_names import Entry, Level
 from shardforge.sql.stored.printer.scalars import member_term, members
 from shardforge.sql.stored.printer.sqljson import json_table_text
@@ -366,6 +366,8 @@ def _item(p: Printer, wrapped: Node) -> str:
         return _functions(p, entry)
     if kind == "JsonTable":
         return "LATERAL " * _is_lateral(p, entry) + json_table_text(p, node) + _alias(entry, "json_table")
+    if kind == "RangeTableFunc":
+        return "LATERAL " * _is_lateral(p, entry) + xml_table_text(p, node) + _alias(entry, "xmltable")
     if kind == "RangeSubselect":
         return f"{lateral}({query_text(p, node['subquery'])}){_alias(entry, '')}"
     if entry.relation is None:

@@ -30,6 +30,11 @@ _IN_ATTRIBUTES: Final = str.maketrans(
 )
 
 
+def escaped(text: str) -> str:
+    """A text as XML content."""
+    return sliced.translated(text, _ESCAPES)
+
+
 @implements("xmltext")
 def xmltext(text: str) -> str:
     """A text node."""
@@ -52,6 +57,12 @@ def joined(parts: Sequence[str]) -> str:
     versions, alone = map(set, zip(*map(declared, parts), strict=True))
     first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in alone else min(alone))
     return sliced.enclosed(first, list(map(_without_declaration, parts)), "", "")
+
+
+def with_declaration(text: str, version: str, alone: str | None) -> str:
+    """XMLROOT: a value under another declaration. It keeps its `standalone` if `alone` is None."""
+    first = declaration(version, declared(text)[1] if alone is None else alone)
+    return _both(first, text[declaration_end(text) :])
 
 
 def _without_declaration(text: str) -> str:
@@ -93,7 +104,7 @@ def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]
             what = "date" if oid == oids.DATE else "timestamp"
             detail = f"XML does not support infinite {what} values."
             raise QueryError(f"{what} out of range", "22008", detail=detail)
-        return sliced.translated(found, _ESCAPES) if escape else found
+        return escaped(found) if escape else found
 
     return text
 

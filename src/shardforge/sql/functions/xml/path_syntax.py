@@ -1,0 +1,261 @@
+"""The syntax of XPath 1.0: from an expression's text to its tree. PURE.
+
+Source: XML Path Language 1.0, sections 2 and 3. As in PostgreSQL, a number may have an exponent.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Final, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.functions.xml.document import AXES
+
+_LENGTH_MAX: Final = 100_000
+_NESTING_MAX: Final = 40
+"""Each level takes a dozen of Python's frames here, and as many in the evaluation."""
+_CACHED_LENGTH: Final = 1000
+
+NUMBER: Final = r"([0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE]([+-]?[0-9]+)|[eE][+-]?)?"
+"""Its groups are the digits and the exponent."""
+_WORD: Final = r"[^\W\d][\w.\-\u00b7\u0300-\u036f]*"
+_SPACE: Final = re.compile(r"[ \t\r\n]*")
+_NUMBER: Final = re.compile(NUMBER)
+_LITERAL: Final = re.compile(r"\"[^\"]*\"|'[^']*'")
+_VARIABLE: Final = re.compile(rf"\${_WORD}(?::{_WORD})?")
+_CALL: Final = re.compile(rf"({_WORD}(?::{_WORD})?)[ \t\r\n]*\(")
+_AXIS: Final = re.compile(rf"({_WORD})[ \t\r\n]*::")
+_NAME_TEST: Final = re.compile(rf"(?:({_WORD}):)?({_WORD}|\*)")
+_STEP_START: Final = re.compile(r"[^\W\d]|[.@*]")
+_NODE_TYPES: Final = ("node", "text", "comment", "processing-instruction")
+_OPERATORS: Final = (("or",), ("and",), ("=", "!="), ("<=", ">=", "<", ">"), ("+", "-"), ("*", "div", "mod"))
+"""The binary operators, the weakest first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A step of a path. It tests for a `node_type`, or else for a name. `local` is `*` for any name."""
+
+    axis: str
+    node_type: str = ""
+    prefix: str = ""
+    local: str = "*"
+    predicates: tuple[Term, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Path:
+    """Steps from the nodes of `start`, or from the context node if that is None."""
+
+    start: Term | None
+    steps: tuple[Step, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Root:
+    """The root of the document."""
+
+
+@dataclass(frozen=True, slots=True)
+class Filter:
+    """Those of some nodes for which the predicates hold."""
+
+    nodes: Term
+    predicates: tuple[Term, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Union:
+    """The nodes of all parts."""
+
+    parts: tuple[Term, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Chain:
+    """Operators of one strength with their right operands, to be applied from the left."""
+
+    first: Term
+    rest: tuple[tuple[str, Term], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """A call of a function."""
+
+    name: str
+    args: tuple[Term, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Variable:
+    """A variable. SQL has no way to give it a value."""
+
+
+Term: TypeAlias = str | float | Path | Root | Filter | Union | Chain | Call | Variable
+
+_ALL_BELOW: Final = Step("descendant-or-self", "node")
+
+
+def parse_path(text: str, sqlstate: str) -> Term:
+    """The tree of an expression. Raises: `sqlstate` for an error of syntax, 54000, 54001."""
+    if len(text) > _LENGTH_MAX:
+        raise QueryError(f"XPath expression is longer than {_LENGTH_MAX} characters", "54000")
+    return (_remembered if len(text) <= _CACHED_LENGTH else _parsed)(text, sqlstate)
+
+
+def _parsed(text: str, sqlstate: str) -> Term:
+    return _Parser(text, sqlstate).whole()
+
+
+_remembered: Final = lru_cache(maxsize=256)(_parsed)
+
+
+def number_of(found: re.Match[str]) -> float:
+    """The value of a match of `NUMBER`."""
+    return float(f"{found[1]}e{found[2] or 0}")
+
+
+class _Parser:
+    """Recursive descent over the text itself, because what a word or `*` means depends on its place."""
+
+    def __init__(self, text: str, sqlstate: str) -> None:
+        self._text, self._sqlstate = text, sqlstate
+        self._at = self._depth = 0
+        self._move_to(0)
+
+    def whole(self) -> Term:
+        term = self._expression()
+        if self._at < len(self._text):
+            raise self._invalid()
+        return term
+
+    def _invalid(self) -> QueryError:
+        detail = f"Invalid expression at character {self._at + 1}."
+        return QueryError("invalid XPath expression", self._sqlstate, detail=detail)
+
+    def _move_to(self, at: int) -> None:
+        yield_point()
+        self._at = sliced.run_end(_SPACE, self._text, at)
+
+    def _take(self, *signs: str) -> str:
+        """Pass the first of the signs that comes next, and return it; "" if none does."""
+        for sign in signs:
+            if self._text.startswith(sign, self._at):
+                self._move_to(self._at + len(sign))
+                return sign
+        return ""
+
+    def _expect(self, sign: str) -> None:
+        if not self._take(sign):
+            raise self._invalid()
+
+    def _match(self, pattern: re.Pattern[str], *, unless: Collection[str] = ()) -> re.Match[str] | None:
+        """Pass what the pattern matches next, unless its first group is one of these words."""
+        found = pattern.match(self._text, self._at)
+        if found is None or (unless and found[1] in unless):
+            return None
+        self._move_to(found.end())
+        return found
+
+    def _expression(self) -> Term:
+        self._depth += 1
+        if self._depth > _NESTING_MAX:
+            raise QueryError(f"XPath expression has more than {_NESTING_MAX} levels", "54001")
+        term = self._chain(0)
+        self._depth -= 1
+        return term
+
+    def _chain(self, strength: int) -> Term:
+        if strength == len(_OPERATORS):
+            return self._signed()
+        first, rest = self._chain(strength + 1), []
+        while operator := self._take(*_OPERATORS[strength]):
+            rest.append((operator, self._chain(strength + 1)))
+        return Chain(first, tuple(rest)) if rest else first
+
+    def _signed(self) -> Term:
+        signs = 0
+        while self._take("-"):
+            signs += 1
+        parts = [self._path()]
+        while self._take("|"):
+            parts.append(self._path())
+        term = Union(tuple(parts)) if len(parts) > 1 else parts[0]
+        return Chain(term, (("*", (-1.0) ** signs),)) if signs else term
+
+    def _path(self) -> Term:
+        start = self._primary()
+        if start is not None:
+            if predicates := self._predicates():
+                start = Filter(start, predicates)
+            separator = self._take("//", "/")
+            return Path(start, self._steps(separator)) if separator else start
+        separator = self._take("//", "/")
+        if separator == "/" and not _STEP_START.match(self._text, self._at):
+            return Root()
+        return Path(Root() if separator else None, self._steps(separator or "/"))
+
+    def _primary(self) -> Term | None:
+        if self._take("("):
+            term = self._expression()
+            self._expect(")")
+            return term
+        if found := self._match(_LITERAL):
+            return found[0][1:-1]
+        if found := self._match(_NUMBER):
+            return number_of(found)
+        if found := self._match(_CALL, unless=_NODE_TYPES):
+            return Call(found[1], self._arguments())
+        return Variable() if self._match(_VARIABLE) else None
+
+    def _arguments(self) -> tuple[Term, ...]:
+        if self._take(")"):
+            return ()
+        args = [self._expression()]
+        while self._take(","):
+            args.append(self._expression())
+        self._expect(")")
+        return tuple(args)
+
+    def _predicates(self) -> tuple[Term, ...]:
+        predicates = []
+        while self._take("["):
+            predicates.append(self._expression())
+            self._expect("]")
+        return tuple(predicates)
+
+    def _steps(self, separator: str) -> tuple[Step, ...]:
+        steps = []
+        while separator:
+            step = self._step()
+            if separator == "/":
+                steps.append(step)
+            elif step.axis == "child" and not step.predicates:  # one walk finds the same nodes
+                steps.append(replace(step, axis="descendant"))
+            else:
+                steps += [_ALL_BELOW, step]
+            separator = self._take("//", "/")
+        return tuple(steps)
+
+    def _step(self) -> Step:
+        if dots := self._take("..", "."):
+            return Step("self" if dots == "." else "parent", "node")
+        named = self._match(_AXIS)
+        axis = named[1] if named else "attribute" if self._take("@") else "child"
+        if axis not in AXES:
+            raise self._invalid()
+        if found := self._match(_CALL):
+            if found[1] not in _NODE_TYPES:
+                raise self._invalid()
+            target = self._match(_LITERAL) if found[1] == "processing-instruction" else None
+            self._expect(")")
+            return Step(axis, found[1], "", target[0][1:-1] if target else "*", self._predicates())
+        if found := self._match(_NAME_TEST):
+            return Step(axis, "", found[1] or "", found[2], self._predicates())
+        raise self._invalid()
