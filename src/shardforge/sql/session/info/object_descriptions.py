@@ -77,7 +77,7 @@ def _constraint(catalog: ObjectNames, oid: int) -> str | None:
     if found is None:
         return None
     holder, part = found
-    shown = f"constraint {quote_identifier(part.name)}"
+    shown = f"constraint {part.name}"
     return f"{shown} on {_relation(catalog, holder.id)}" if isinstance(holder, Table) else shown
 
 
