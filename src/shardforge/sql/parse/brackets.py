@@ -68,7 +68,9 @@ def _level(node: Node) -> int:
             return _level_of_operator(inner)
         if kind == "BoolExpr":
             return _BOOLEAN[inner["boolop"]]
-        if kind in ("NullTest", "BooleanTest", "JsonIsPredicate"):
+        if kind in ("NullTest", "BooleanTest", "JsonIsPredicate") or (
+            kind == "XmlExpr" and inner["op"] == "IS_DOCUMENT"
+        ):
             return _IS
         if kind == "TypeCast":
             return _CAST
@@ -163,8 +165,30 @@ def _function(inner: Node) -> None:
         inner["args"] = [*(_above(zone, _AT) for zone in zones), _above(moment, _AT - 1)]
     elif name == "position":
         inner["args"] = [_term(item) for item in inner["args"]]
+    elif name == "xmlexists":
+        inner["args"] = [_above(item, _CAST) for item in inner["args"]]
     elif name == "is_normalized":
         inner["args"][0] = _above(inner["args"][0], _IS)
+
+
+def _xml(inner: Node) -> None:
+    args = inner.get("args", [])
+    if inner["op"] == "IS_DOCUMENT":
+        args[0] = _above(args[0], _IS)
+    elif inner["op"] == "IS_XMLROOT" and "A_Const" not in args[1]:
+        # The deparser takes any version for a constant, and writes NO VALUE unless the place of its `isnull` has a
+        # zero. A cast has its location there.
+        text = {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": "text"}}], "typemod": -1}
+        cast = args[1].get("TypeCast") or {"arg": _above(args[1], _SIGN), "typeName": text}
+        args[1] = {"TypeCast": {**cast, "location": 0}}
+
+
+def _xml_table(inner: Node) -> None:
+    inner["docexpr"] = _above(inner["docexpr"], _CAST)
+    for item in inner.get("namespaces", []):
+        item["ResTarget"]["val"] = _term(item["ResTarget"]["val"])
+    for column in (item["RangeTableFuncCol"] for item in inner["columns"]):
+        column.update({field: _term(column[field]) for field in ("colexpr", "coldefexpr") if field in column})
 
 
 _OPERANDS: Final = {
@@ -178,4 +202,6 @@ _OPERANDS: Final = {
     "SubLink": _subquery,
     "A_Indirection": _subscripts,
     "FuncCall": _function,
+    "XmlExpr": _xml,
+    "RangeTableFunc": _xml_table,
 }

@@ -147,3 +147,23 @@ INSERT INTO made VALUES ('', '<a/>')
 INSERT INTO made VALUES ('x', '<a/>', 'b')
 ---
 SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = 'made'::regclass
+---
+CREATE VIEW bracketed AS SELECT xmlexists(('a'::text) PASSING (t::xml)) AS e, xmlexists((p || '') PASSING (t::xml)) AS f, xmlroot(t::xml, VERSION '1.1'::text) AS g, xmlroot(t::xml, VERSION v) AS h, xmlroot(t::xml, VERSION v || '0') AS i, x.* FROM (VALUES ('<a/>', 'a', '1.1')) s(t, p, v), XMLTABLE(XMLNAMESPACES((p COLLATE "C") AS n), ('a'::text) PASSING (t::xml) COLUMNS k bool DEFAULT (p IN ('a', 'b') AND v IS NOT NULL) NOT NULL, l text PATH ('name()' COLLATE "C")) x
+---
+SELECT * FROM bracketed
+---
+DO $$ BEGIN EXECUTE 'CREATE VIEW restored AS ' || pg_get_viewdef('bracketed'); END $$
+---
+SELECT * FROM restored
+---
+CREATE TABLE versioned (v text, d xml CHECK (xmlroot(d, VERSION v)::text LIKE '<?xml%' AND xmlexists(('/' || 'a') PASSING d)))
+---
+ALTER TABLE versioned RENAME v TO w
+---
+INSERT INTO versioned VALUES ('1.1', '<a/>')
+---
+INSERT INTO versioned VALUES ('1.0', '<a/>')
+---
+CREATE VIEW whole AS SELECT true = (d IS DOCUMENT) AS yes FROM versioned
+---
+SELECT * FROM whole
