@@ -18,6 +18,7 @@ from prompt_toolkit.history import FileHistory
 from prompt_toolkit.lexers import PygmentsLexer
 from psycopg.sql import SQL, Identifier
 from pygments.lexers.sql import PostgresLexer
+from pygments.token import Comment
 from rich.console import Console
 from rich.table import Table
 
@@ -165,6 +166,12 @@ def _connect(dsn: str) -> Connection:
     return psycopg.connect(dsn, autocommit=True, password=getpass())
 
 
+def is_complete(text: str) -> bool:
+    """Whether a text ends with a semicolon. Comments may follow it, and one inside a comment does not count."""
+    tokens = [token for kind, token in PostgresLexer().get_tokens(text) if kind not in Comment and token.strip()]
+    return tokens[-1:] == [";"]
+
+
 def _prompt(shell: Shell, connection: Connection) -> int:
     history = Path.home() / ".shardforge_history"
     words = WordCompleter([*KEYWORDS.split(), *shell.names()], ignore_case=True)
@@ -187,6 +194,6 @@ def _prompt(shell: Shell, connection: Connection) -> int:
         if not pending and line.strip() in ("\\q", "quit", "exit"):
             return 0
         pending += line + "\n"
-        if pending.lstrip().startswith("\\") or pending.rstrip().endswith(";"):
+        if pending.lstrip().startswith("\\") or is_complete(pending):
             shell.run(pending.strip())
             pending = ""
