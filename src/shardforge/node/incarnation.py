@@ -127,7 +127,7 @@ class Incarnation:
             budget=budget,
             workers=workers,
             upstreams=upstreams,
-            logs=Logs(host, directory, blocking),
+            logs=Logs(host, blocking),
         )
         share(instance, store)
         look_after_orphans(instance, store, Session)

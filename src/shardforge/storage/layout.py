@@ -99,11 +99,6 @@ class ShardFolder:
 
     path: Path
 
-    @classmethod
-    def within(cls, directory: Path, shard_id: int) -> ShardFolder:
-        """The paths of a shard in a data directory, existing or not."""
-        return cls(directory / "shards" / f"shard_{shard_id:03d}")
-
     @property
     def wal(self) -> Path:
         """The Raft log's folder."""
@@ -231,7 +226,7 @@ class DataDirectory:
 
     def shard(self, shard_id: int) -> ShardFolder:
         """The paths of a shard, existing or not."""
-        return ShardFolder.within(self.path, shard_id)
+        return ShardFolder(self.shards / f"shard_{shard_id:03d}")
 
     # ---- identity --------------------------------------------------------------------------------
 

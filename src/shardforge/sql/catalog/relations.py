@@ -289,6 +289,15 @@ Find = Callable[[VirtualContext, Collection[int] | None, Sequence[Wanted]], Iter
 """The rows that meet all conditions. It is told the relations that can have such rows, if they are known."""
 
 
+DEFAULT_TABLESPACE: Final = 1663
+GLOBAL_TABLESPACE: Final = 1664
+_SHARED: Final = frozenset(
+    {
+        *("pg_auth_members", "pg_authid", "pg_database", "pg_db_role_setting", "pg_parameter_acl"),
+        *("pg_replication_origin", "pg_shdepend", "pg_shdescription", "pg_shseclabel", "pg_subscription"),
+        "pg_tablespace",
+    }
+)
 _ARRAY_TYPES: Final = {
     71: 210,
     75: 270,
@@ -317,6 +326,11 @@ class VirtualTable:
     type_oid: int = 0
     find: Find | None = None
     """The search among kept rows, if the table's rows follow from the catalog alone."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether all databases share it. PostgreSQL keeps such a table in the tablespace pg_global."""
+        return self.name in _SHARED
 
     @property
     def array_type_oid(self) -> int:

@@ -443,17 +443,6 @@ class CatalogSnapshot:
 
     # ---- row types -------------------------------------------------------------------------------
 
-    def catalog_table_of(self, type_oid: int) -> VirtualTable | None:
-        """The catalog table whose row type has an oid, or the array over that."""
-        return next((one for one in self.virtual.values() if type_oid in (one.type_oid, one.array_type_oid)), None)
-
-    def catalog_row_type(self, names: Sequence[str], search_path: Sequence[str], *, array: bool) -> int:
-        """The oid of the row type of the catalog table with this name, or of the array over it; 0 if there is none."""
-        table = self.relation(names[-2] if len(names) > 1 else None, names[-1], search_path)
-        if not isinstance(table, VirtualTable):
-            return 0
-        return table.array_type_oid if array else table.type_oid
-
     def row_type(self, oid: int) -> Table | View | CompositeType | None:
         """A composite type, or the relation whose rows one describes."""
         own = self.user_types.get(oid) if is_composite(oid) else None

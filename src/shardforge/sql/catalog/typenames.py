@@ -29,6 +29,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.extensions import STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.object_names import objects_named, visible_objects
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import STORED_ROUTINE, signature
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.usertypes import base_of, named_types
@@ -320,3 +321,16 @@ def name_types(error: DatabaseError, catalog: CatalogSnapshot, search_path: Sequ
     error.message = visible_types(error.message, catalog, search_path)
     error.detail = visible_types(error.detail, catalog, search_path)
     error.hint = visible_types(error.hint, catalog, search_path)
+
+
+def catalog_table_of(catalog: CatalogSnapshot, type_oid: int) -> VirtualTable | None:
+    """The catalog table whose row type has an oid, or the array over that."""
+    return next((one for one in catalog.virtual.values() if type_oid in (one.type_oid, one.array_type_oid)), None)
+
+
+def catalog_row_type(catalog: CatalogSnapshot, names: Sequence[str], search_path: Sequence[str], *, array: bool) -> int:
+    """The oid of the row type of the catalog table with this name, or of the array over it; 0 if there is none."""
+    table = catalog.relation(names[-2] if len(names) > 1 else None, names[-1], search_path)
+    if not isinstance(table, VirtualTable):
+        return 0
+    return table.array_type_oid if array else table.type_oid

@@ -13,7 +13,7 @@ from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, Relation
-from shardforge.sql.catalog.typenames import extension_name, user_type_name, visible_types
+from shardforge.sql.catalog.typenames import catalog_table_of, extension_name, user_type_name, visible_types
 from shardforge.sql.stored.ruleutils import visible_names
 from shardforge.sql.types.registry import UNNAMED, codec, find_type, format_type, type_by_oid
 
@@ -68,7 +68,7 @@ class Reader:
             return UNNAMED if domain is None else user_type_name(domain, catalog, self.search_path) + "[]" * (oid % 2)
         if oid not in ROW_OIDS and (find_type(oid) is not None or oid == 0):
             return visible_types(format_type(oid, typmod), catalog, self.search_path)
-        relation = catalog.parts.row_types.get(oid) or catalog.catalog_table_of(oid)
+        relation = catalog.parts.row_types.get(oid) or catalog_table_of(catalog, oid)
         return UNNAMED if relation is None else self.relation_name(relation) + "[]" * (oid != relation.type_oid)
 
     def schema_of(self, oid: int, schema_id: int) -> str:

@@ -31,7 +31,6 @@ _SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, bool]]]] = {}
 
 EMPTY: Final = frozenset(
     {
-        "pg_backend_memory_contexts",
         "pg_event_trigger",
         "pg_foreign_data_wrapper",
         "pg_foreign_server",

@@ -27,7 +27,7 @@ from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, 
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.privileges import list_text
-from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS, VirtualContext
+from shardforge.sql.catalog.relations import GLOBAL_TABLESPACE, SEQUENCE_COLUMNS, VirtualContext
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
@@ -35,7 +35,7 @@ from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.registry import find_type, input_function, output_function
+from shardforge.sql.types.registry import find_type, input_function, is_row_type, output_function
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, lines_of, rows_of
 from shardforge.sql.virtual.kept_rows import Printed
@@ -66,15 +66,6 @@ SEARCH_TEMPLATE: Final = 3764
 EXTENDED_STATISTICS: Final = 3381
 _C: Final = 950
 """The collation of the texts in catalog tables."""
-_GLOBAL: Final = 1664
-_SHARED: Final = frozenset(
-    {
-        *("pg_auth_members", "pg_authid", "pg_database", "pg_db_role_setting", "pg_parameter_acl"),
-        *("pg_replication_origin", "pg_shdepend", "pg_shdescription", "pg_shseclabel", "pg_subscription"),
-        "pg_tablespace",
-    }
-)
-"""The catalog tables that all databases share. PostgreSQL keeps them in the tablespace pg_global."""
 HEAP, BTREE, HASH = 2, 403, 405
 TABLES: Final[dict[type, int]] = {
     Collation: COLLATION,
@@ -154,8 +145,8 @@ def _system_classes(version: int) -> tuple[Record, ...]:
             relkind=t.kind,
             relnatts=len(t.columns),
             relfilenode=0,
-            relisshared=t.name in _SHARED,
-            reltablespace=_GLOBAL if t.name in _SHARED else 0,
+            relisshared=t.is_shared,
+            reltablespace=GLOBAL_TABLESPACE if t.is_shared else 0,
             relhasrules=t.kind == "v",
         )
         for t in all_tables(version).values()
@@ -281,7 +272,8 @@ def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Recor
 
 def _attribute(relation_oid: int, number: int, name: str, type_oid: int, **fields: Any) -> Record:
     known = find_type(type_oid)
-    usual = (4, True, "i", "p", 0) if known and known.kind == "e" else (-1, False, "i", "x", 0)
+    alignment = "d" if type_oid and (known is None or is_row_type(known.element or type_oid)) else "i"
+    usual = (4, True, "i", "p", 0) if known and known.kind == "e" else (-1, False, alignment, "x", 0)
     length, by_value, align, storage, collation = _type_facts().get(type_oid, usual)
     return {
         "attrelid": relation_oid,

@@ -118,6 +118,11 @@ class RaftLog:
         self.synced_bytes = 0
         self.sync_count = 0
 
+    @property
+    def folder(self) -> Path:
+        """Where the segments lie."""
+        return self._folder
+
     # ---- opening ---------------------------------------------------------------------------------
 
     @classmethod

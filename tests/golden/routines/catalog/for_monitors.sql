@@ -149,3 +149,9 @@ SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false E
 SELECT pg_get_wal_replay_pause_state()
 ---
 SELECT pg_stat_file(pg_current_logfile('jsonlog'))
+---
+SELECT oid::regprocedure, probin FROM pg_proc WHERE oid IN (1740, 1401, 177) OR proname = 'plpgsql_call_handler' ORDER BY proname
+---
+CREATE TABLE wholes (one visits, many visits[])
+---
+SELECT attname, attalign, attalign = typalign FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = 'wholes'::regclass AND attnum > 0 OR attname = 'stxdexpr' ORDER BY 1

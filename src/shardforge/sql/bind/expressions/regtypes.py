@@ -20,6 +20,7 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.named_objects import Collation, NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.typenames import catalog_row_type
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.types import oids
 from shardforge.sql.types.integers import written_oid
@@ -90,7 +91,7 @@ def _type(shared: Shared, text: str) -> int:
             raise
         # The row type of a catalog table has a name and an oid, though no value can be cast to it.
         names = [part["String"]["sval"] for part in node["names"]]
-        oid = shared.catalog.catalog_row_type(names, shared.env.search_path, array="arrayBounds" in node)
+        oid = catalog_row_type(shared.catalog, names, shared.env.search_path, array="arrayBounds" in node)
         if not oid:
             raise
         return oid

@@ -12,11 +12,10 @@ from shardforge.encoding.keys import is_shape
 from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import abridged
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.relations import DEFAULT_TABLESPACE
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
-
-DEFAULT_TABLESPACE: Final = 1663
 
 _METHODS: Final = {403: "btree", 405: "hash", 783: "gist", 2742: "gin", 4000: "spgist", 3580: "brin"}
 _OF_METHOD: Final = {

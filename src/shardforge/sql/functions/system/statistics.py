@@ -11,14 +11,12 @@ from typing import Any, Final, NoReturn
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler.yielding import each, wait_here
 from shardforge.sql.catalog.guarded_functions import check_call
-from shardforge.sql.catalog.relations import ListedFile
+from shardforge.sql.catalog.relations import DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, ListedFile
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.functions.system.catalog_facts import DEFAULT_TABLESPACE
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 
 _SHARED_VIEWS: Final = ("archiver", "bgwriter", "checkpointer", "io", "recovery_prefetch", "slru", "wal")
-_GLOBAL_TABLESPACE: Final = 1664
 
 # ---------------------------------------------------------------- what was done with a table
 
@@ -137,7 +135,7 @@ def log_files(context: EvalContext) -> list[tuple[str, int, int]]:
 def temporary_files(context: EvalContext, tablespace: int = DEFAULT_TABLESPACE) -> list[tuple[str, int, int]]:
     """The temporary files of all processes. Raises: 42501, 42704."""
     check_call("pg_ls_tmpdir", context.session.access)
-    if tablespace not in (DEFAULT_TABLESPACE, _GLOBAL_TABLESPACE):
+    if tablespace not in (DEFAULT_TABLESPACE, GLOBAL_TABLESPACE):
         raise QueryError(f"tablespace with OID {tablespace} does not exist", "42704")
     return _listing(wait_here(context.session.statistics.spill_files())) if tablespace == DEFAULT_TABLESPACE else []
 

@@ -37,7 +37,7 @@ from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
-from shardforge.sql.catalog.typenames import extension_name, newer_name
+from shardforge.sql.catalog.typenames import catalog_row_type, catalog_table_of, extension_name, newer_name
 from shardforge.sql.ddl.routines.bodies import statements_of
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
@@ -115,7 +115,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             schema = names[0] if len(names) == 2 else None
             oid = self.snapshot.user_type(schema, names[-1], self.search_path)
             if not oid:
-                oid = self.snapshot.catalog_row_type(names, self.search_path, array="arrayBounds" in node)
+                oid = catalog_row_type(self.snapshot, names, self.search_path, array="arrayBounds" in node)
                 if not oid:
                     raise QueryError(f'type "{".".join(names)}" does not exist', "42704")
                 return oid
@@ -280,6 +280,8 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             name, parenthesis, types = regprocedure_text(oid).partition("(")
             if pgdata.is_newer(oid):
                 name = newer_name(name, self.snapshot, self.search_path)
+            elif name.isidentifier():
+                name = quote_identifier(name)
             return name + parenthesis + types
         name = quote_identifier(own.routine.name)
         schema = self.snapshot.schema_by_id(own.routine.schema_id)
@@ -386,7 +388,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         found = self.snapshot.type_by_id(oid)
         if found is not None:
             return self.snapshot.user_type(None, found.name, self.search_path) == found.id
-        relation = self.snapshot.parts.row_types.get(oid) or self.snapshot.catalog_table_of(oid)
+        relation = self.snapshot.parts.row_types.get(oid) or catalog_table_of(self.snapshot, oid)
         return None if relation is None else self.snapshot.is_visible(relation, self.search_path)
 
     def current_schemas(self, implicit: bool) -> list[str]:

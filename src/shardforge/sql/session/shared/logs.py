@@ -9,15 +9,15 @@ from shardforge.ids import ShardId
 from shardforge.ports import Blocking
 from shardforge.shard.host.host import Host
 from shardforge.sql.catalog.relations import ListedFile
-from shardforge.storage.layout import ShardFolder
+from shardforge.storage.wal.log import RaftLog
 from shardforge.telemetry.counters import LogTotals
 
 
 class Logs:
-    """The counters and the files of a host's logs. `directory` is the data directory, or None if all is in memory."""
+    """The counters and the files of a host's logs."""
 
-    def __init__(self, host: Host, directory: Path | None, blocking: Blocking) -> None:
-        self._host, self._directory, self._blocking = host, directory, blocking
+    def __init__(self, host: Host, blocking: Blocking) -> None:
+        self._host, self._blocking = host, blocking
 
     def totals(self) -> LogTotals:
         """What was written since the process started."""
@@ -29,10 +29,8 @@ class Logs:
 
         Monitors count only names of 24 such digits, which PostgreSQL's segments have.
         """
-        directory = self._directory
-        if directory is None:
-            return []
-        folders = {replica.id: ShardFolder.within(directory, replica.id).wal for replica in self._host.replicas}
+        logs = {replica.id: replica.machine.log for replica in self._host.replicas}
+        folders = {shard: log.folder for shard, log in logs.items() if isinstance(log, RaftLog)}
         return await self._blocking.run(lambda: _segments(self._host.node, folders))
 
 
