@@ -38,6 +38,7 @@ from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
 from shardforge.sql.bind.typenames import lookup_type, strings, type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import is_newer, source_of
 from shardforge.sql.types import oids
@@ -177,9 +178,10 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
 
 def _is_temporary(scope: Scope, type_oid: int) -> bool:
     """Whether a type is in a temporary schema. There a session could make it hide a function from trusted code."""
-    catalog = scope.shared.catalog
-    found = None if catalog is None else catalog.type_by_id(type_oid)
-    schema = None if found is None else catalog.schema_by_id(found.schema_id)
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    if catalog is None or (found := catalog.type_by_id(type_oid)) is None:
+        return False
+    schema = catalog.schema_by_id(found.schema_id)
     return schema is not None and bool(schema.temporary_session)
 
 

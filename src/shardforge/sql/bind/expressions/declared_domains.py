@@ -9,6 +9,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Call, Const, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.json.record import POPULATING
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
@@ -20,8 +21,8 @@ def heeding_domain(scope: Scope, call: Call) -> Expression:
     """A call with what it must know of the domain of its first argument. Stored text has none: it is bound again."""
     if call.name not in _ASKING or call.proc >= FIRST_USER_OID:
         return call
-    stored = scope.shared.catalog is None or scope.shared.env.keep_conversions
-    domain = 0 if stored else _domain_of(scope, call.args[0])
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    domain = 0 if catalog is None or scope.shared.env.keep_conversions else _domain_of(scope, call.args[0])
     if not domain:
         return call
     if call.name in POPULATING:
