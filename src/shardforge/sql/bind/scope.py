@@ -29,6 +29,7 @@ from shardforge.sql.bind.tree import (
 from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import Routine, fields_of
 from shardforge.sql.catalog.routines import outputs
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import char_position
 from shardforge.sql.types import oids
 
@@ -150,7 +151,8 @@ class Shared:
 
     def routine(self, oid: int) -> Routine | None:
         """A function of the database's own."""
-        found = None if self.catalog is None else self.catalog.routines.get(oid)
+        catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
+        found = None if catalog is None else catalog.routines.get(oid)
         return None if found is None else found.routine
 
     def domain_collation(self, oid: int) -> str:

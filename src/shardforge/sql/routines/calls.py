@@ -435,7 +435,8 @@ class Routines:
 
 def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
     body = compiled(routine, use.arg_types, use.result_type, environment)
-    if any(map(collatable, use.arg_types)):
+    # PostgreSQL binds a body in standard SQL when it is created, so no call changes its collations.
+    if not routine.standard_body and any(map(collatable, use.arg_types)):
         body.collation = use.collation
     if body.language == "sql":
         body.fields = use.columns or body.fields

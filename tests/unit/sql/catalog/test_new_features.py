@@ -30,6 +30,11 @@ NEW = {
         "CREATE RULE quoted AS ON UPDATE TO t DO INSERT INTO t VALUES (' DEFAULT VALUES')",
         "CREATE RULE r AS ON DELETE TO t DO INSERT INTO t DEFAULT VALUES",
     ],
+    "the collation of a language": ['CREATE DOMAIN word AS text COLLATE "de-x-icu"'],
+    "a field with the collation of a language": [
+        'CREATE TYPE entry AS (code text COLLATE "C")',
+        'ALTER TYPE entry ADD ATTRIBUTE word text COLLATE "de-x-icu"',
+    ],
     "a CONNECTION LIMIT": ["CREATE DATABASE shop", "ALTER DATABASE shop CONNECTION LIMIT 5"],
 }
 """Each feature with a script whose last statement needs it."""

@@ -46,3 +46,26 @@ async def test_equal_texts_are_found_by_the_index(node: Node, session: Session) 
 @given_by(play)
 async def test_what_compares_stored_bytes_is_refused(node: Node, session: Session, *, sql: str) -> None:
     assert (await failure(session, sql)).sqlstate == "0A000"
+
+
+@given_by(play)
+async def test_a_stored_type_gets_no_field_that_its_keys_would_ignore(node: Node, session: Session) -> None:
+    await run(session, "create type entry as (n int)")
+    await run(session, "create table a (e entry unique)")
+    assert (await failure(session, "alter type entry add attribute word text collate ci")).sqlstate == "0A000"
+
+
+@given_by(play)
+async def test_a_virtual_column_has_its_own_collation(node: Node, session: Session) -> None:
+    await run(session, "alter table t add plain text generated always as (email) virtual")
+    await run(session, 'alter table t add loose text collate ci generated always as (email collate "C") virtual')
+    found = "select plain = 'user7@example.com', loose = 'user7@example.com' from t where id = 7"
+    assert await run(session, found) == [(False, True)]
+
+
+@given_by(play)
+async def test_a_check_may_compare_two_collations_that_order_bytes(node: Node, session: Session) -> None:
+    """Earlier releases have stored such checks, and their tables must take rows."""
+    await run(session, 'create table a (x text collate "C", y text collate "POSIX", check (x < y))')
+    await run(session, "insert into a values ('B', 'a')")
+    assert (await failure(session, "insert into a values ('a', 'B')")).sqlstate == "23514"

@@ -170,7 +170,10 @@ class _Ordering:
         texts, args = self._texts, call.args
         if call.proc >= FIRST_USER_OID:
             name = texts.of_arguments(args)
-            return (lambda made: replace(made, collation=name)) if name else None
+            fields = [texts.of_fields(arg) if arg.type == oids.RECORD else () for arg in args]
+            if not name and not any(fields):
+                return None
+            return lambda made: replace(made, collation=name, args=tuple(map(_with_collations, made.args, fields)))
         if call.proc == COLLATION_FOR:
             answer = tree.Const(texts.name_of(args[0]), oids.TEXT)
             return lambda made: replace(made, args=(answer,))
@@ -210,6 +213,13 @@ def _of_keys(proc: int) -> pgdata.ProcRow:
     row = pgdata.procs_named(name)[0] if name else pgdata.proc_by_oid(proc)
     assert row is not None, "PostgreSQL has it"
     return row
+
+
+def _with_collations(value: Expression, fields: tuple[str, ...]) -> Expression:
+    """An argument for a routine. A `record` takes the collations of its fields along, as no type will tell them."""
+    if not fields:
+        return value
+    return tree.CollatedCall("collated_row", (value, tree.Const(fields, oids.INTERNAL)), "", oids.RECORD)
 
 
 def _in_lower_case(call: tree.Call, locale: str) -> tree.Call:

@@ -25,6 +25,7 @@ from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.sharing.libraries import older_orders
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import is_deterministic, unrecorded
 from shardforge.sql.types.collation.values import Order, innermost, key_type
@@ -291,7 +292,7 @@ class Derivation:
 
     def _of_row_type(self, oid: int) -> _Collation:
         if oid not in self._row_types:
-            catalog = self._shared.catalog  # stored text is also read without one
+            catalog: CatalogSnapshot | None = self._shared.catalog  # stored text is also read without one
             row = None if catalog is None else catalog.row_type(oid)
             columns = () if row is None else fields_of(row)
             self._row_types[oid] = _Collation(fields=tuple(self._declared(c.type_oid, c.collation) for c in columns))

@@ -16,19 +16,21 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, keyed
 from shardforge.sql.types import oids
-from shardforge.sql.types.collation.values import BYTEA_ARRAY, Order
+from shardforge.sql.types.collation.values import BYTEA_ARRAY, Order, key_type
 
 _ANY_VALUE: Final = 6291
 _OF_TEXTS: Final = ("text{}", "bpchar{}", "name{}", "name{}text", "text{}name")
 _OF_PARTS: Final = (
     *(f"{kind}_{sign}" for kind in ("array", "record") for sign in ("eq", "ne")),
     *("arraycontained", "arraycontains", "arrayoverlap", "array_position", "array_position_start", "array_positions"),
+    *("hashtext", "hashtextextended", "hashbpchar", "hashbpcharextended"),
+    *("hash_array", "hash_array_extended", "hash_record", "hash_record_extended"),
 )
 _OF_KEYS: Final = {
     **{form.format(sign): f"bytea{sign}" for form in _OF_TEXTS for sign in ("eq", "ne")},
     **dict.fromkeys(_OF_PARTS, ""),
 }
-"""The functions that test for equality, each with the one that does the same for keys; "": it takes keys too."""
+"""The functions that depend on equality, each with the one that does the same for keys; "": it takes keys too."""
 _LIKE, _NOT_LIKE = ("textlike", "namelike"), ("textnlike", "namenlike")
 _SPLITS: Final = ("text_to_array", "text_to_array_null", "text_to_table", "text_to_table_null")
 _REFUSED: Final = {
@@ -37,7 +39,6 @@ _REFUSED: Final = {
 }
 """The operations that PostgreSQL refuses too, by the prosrc of their functions."""
 _REGULAR: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
-_HASHES: Final = ("hashbpchar", "hashbpcharextended", "hashtext", "hashtextextended")
 
 Equality: TypeAlias = Callable[[Iterable[Expression]], Order]
 """The order whose keys tell which of some values are equal; "" if their bytes do."""
@@ -105,7 +106,7 @@ def _call(call: tree.Call, equality: Equality) -> Change | None:
     source = source_of(call.proc)
     if source in _OF_KEYS:
         order, row = equality(call.args), _of_keys(call.proc)
-        orders = (order, order, "")  # a third argument says where a search begins
+        orders = [order if key_type(arg.type) else "" for arg in call.args]
         return (lambda c: replace(c, proc=row.oid, name=row.proname, args=_each(c.args, orders))) if order else None
     if source in ("array_remove", "array_replace"):
         order = equality(call.args)
@@ -123,8 +124,6 @@ def _check_allowed(source: str, args: Iterable[Expression], equality: Equality) 
     refused = "regular expressions" if source.startswith(_REGULAR) else _REFUSED.get(source)
     if refused and equality(args):
         raise QueryError(f"nondeterministic collations are not supported for {refused}", "0A000")
-    if source in _HASHES and equality(args):
-        raise unsupported(f"{source} of texts with a nondeterministic collation")
 
 
 def _like(call: tree.Call, order: Order, *, negated: bool) -> Expression:

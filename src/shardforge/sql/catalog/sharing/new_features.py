@@ -45,7 +45,7 @@ def _features(descriptor: Descriptor) -> Iterator[str]:
     if isinstance(descriptor, Domain) and order_of(descriptor.collation):
         yield "the collation of a language"
     if isinstance(descriptor, CompositeType) and any(order_of(field.collation) for field in descriptor.columns):
-        yield "the collation of a language"
+        yield "a field with the collation of a language"
     if isinstance(descriptor, Table | CompositeType):
         types = (element_of(column.type_oid) or column.type_oid for column in descriptor.columns)
         yield from (f"a column of type {format_type(oid)}" for oid in types if oid in _NEW_IN_COLUMNS)

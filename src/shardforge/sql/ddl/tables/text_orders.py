@@ -62,8 +62,8 @@ def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
 
 def _has_loose_field(ddl: Ddl, types: Iterable[int]) -> bool:
     """Whether a row among these types has a nondeterministic collation at any depth. Keys have the bytes of rows."""
-    rows = filter(None, (ddl.catalog.row_type(oid & ~1) for oid in types if oid in RECORD_OIDS))
-    fields = [field for row in rows for field in fields_of(row)]
+    rows = [ddl.catalog.row_type(oid & ~1) for oid in types if oid in RECORD_OIDS]
+    fields = [field for row in rows if row is not None for field in fields_of(row)]
     return any(is_nondeterministic(field.collation) or _has_loose_field(ddl, (field.type_oid,)) for field in fields)
 
 

@@ -15,6 +15,7 @@ from shardforge.sql.functions.strings.like import like_by_keys
 from shardforge.sql.types.collation.icu import case_function
 from shardforge.sql.types.collation.orders import text_key
 from shardforge.sql.types.collation.values import Key, Order, comparable, innermost, value_key
+from shardforge.sql.types.values import Record
 
 
 @compiles(tree.CollationKey)
@@ -36,6 +37,8 @@ def _collated_call(expression: tree.CollatedCall, layout: Layout) -> Function:
 
 def _function(call: tree.CollatedCall) -> Callable[..., Any]:
     name, order = call.name, call.order
+    if name == "collated_row":
+        return Record.collated
     if name == "array_sort":
         return array_sort_in(order, call.type)
     if name.endswith(("_larger", "_smaller")):
