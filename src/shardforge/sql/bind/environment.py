@@ -16,7 +16,7 @@ from shardforge.sql.types.base import TypeSettings
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.expressions.long_values import CellReader
-    from shardforge.sql.bind.tree import Expression
+    from shardforge.sql.bind.tree import Expression, Param
 
 
 UNNAMED_SUBQUERY: Final = "unnamed_subquery"
@@ -99,6 +99,10 @@ class Variables(Protocol):
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """The value that a dotted name means."""
+        ...
+
+    def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
+        """A parameter with the collation of its variable, unless that is the one of the routine's arguments."""
         ...
 
     def relation(self, name: str) -> tuple[int, int] | None:

@@ -18,11 +18,13 @@ from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.tree import (
     AggregateCall,
     Case,
+    Collated,
     ColumnId,
     ColumnRef,
     Const,
     Cte,
     Expression,
+    FieldSelect,
     Param,
     WindowCall,
 )
@@ -148,6 +150,19 @@ class Shared:
             for parameter in outputs(routine):
                 self.meet_collation(self.domain_collation(parameter.domain))
                 self.meet_type(parameter.type_oid)
+
+    def meet_variable(self, value: Expression) -> Expression:
+        """Note the collations of a routine's variable, of which `value` may be a field. Returns `value`."""
+        whole = value
+        while isinstance(whole, FieldSelect):
+            whole = whole.arg
+        if isinstance(whole, Param) and whole.type == oids.RECORD:
+            for collation in self.record_collations(whole.index):
+                self.meet_collation(collation)
+        elif isinstance(whole, Collated):
+            self.by_language = True
+        self.meet_type(whole.type)
+        return value
 
     def routine(self, oid: int) -> Routine | None:
         """A function of the database's own."""

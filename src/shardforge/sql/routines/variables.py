@@ -120,9 +120,7 @@ class Meaning:
             return None
         slot, rest = found
         variable = self._variables[slot]
-        expression: Expression = Param(slot, variable.type, variable.typmod)
-        if collation := self._own_collation(variable, catalog):
-            expression = Collated(expression, collation, variable.type, variable.typmod, explicit=False)
+        expression = self.collated(Param(slot, variable.type, variable.typmod), catalog)
         fields = self.fields(slot, catalog) if rest else None
         for name in rest:
             if fields is None:
@@ -135,12 +133,18 @@ class Meaning:
             fields = row_fields(catalog, type_oid)
         return expression
 
-    def _own_collation(self, variable: Variable, catalog: CatalogSnapshot) -> str:
-        """The collation of a variable, unless it is that of the routine's arguments."""
-        if variable.collation:
-            return "" if variable.collation == (self.collation or "default") else variable.collation
-        domain = catalog.domain_by_id(variable.domain) if variable.domain and self.collation is None else None
-        return "" if domain is None else domain.collation
+    def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
+        """A parameter with the collation of its variable, unless that is the one of the routine's arguments."""
+        if parameter.index >= len(self._variables):  # a literal that was taken out of the text
+            return parameter
+        variable = self._variables[parameter.index]
+        collation = "" if variable.collation == (self.collation or "default") else variable.collation
+        if variable.domain and not variable.collation and self.collation is None:
+            domain = catalog.domain_by_id(variable.domain)
+            collation = "" if domain is None else domain.collation
+        return (
+            Collated(parameter, collation, parameter.type, parameter.typmod, explicit=False) if collation else parameter
+        )
 
     def relation(self, name: str) -> tuple[int, int] | None:
         """The slot that holds the rows of a transition table, and the type of those rows."""

@@ -165,3 +165,9 @@ insert into parts values ('a', 1), ('A', 1)
 alter collation "de-x-icu" refresh version
 ---
 do $$ begin execute format('alter database %I refresh collation version', current_database()); end $$
+---
+create function standard(a address) returns bool return a = 'x'
+---
+create function numbered(a address) returns bool begin atomic select $1 = 'x'; end
+---
+select standard('X'), numbered('X'), pg_get_functiondef('standard'::regproc) ~ 'RETURN \(', pg_get_functiondef('numbered'::regproc) !~ 'COLLATE'

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.inprocess import failure, run, run_script, running_node, session_of
+from tests.inprocess import run, run_script, running_node, session_of
 
 PAIRS = {
     "citext": ("Ann", "ANN"),
@@ -67,9 +67,8 @@ async def test_no_set_operation_compares_the_bytes_of_texts_that_a_collation_tak
             """CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
             CREATE TABLE t (id int PRIMARY KEY, v text COLLATE blind); INSERT INTO t VALUES (1, 'Ann'), (2, 'ANN')""",
         )
-        for query in TOGETHER[:4]:
-            assert (await failure(session, query)).sqlstate == "0A000", query
-        for query in TOGETHER[4:]:
+        assert [len(await run(session, query)) for query in TOGETHER] == [0, 0, 1, 1, 1, 1, 1, 2]
+        for query in TOGETHER:
             rows = await run(session, query)
             for text in "Ann", "ANN":
                 chosen = await run(session, f"""SELECT * FROM ({query}) q WHERE v COLLATE "C" = '{text}'""")

@@ -23,13 +23,10 @@ from shardforge.sql.bind.tables import SYSTEM_COLUMNS as SYSTEM_COLUMNS
 from shardforge.sql.bind.tables import RowItem
 from shardforge.sql.bind.tree import (
     Case,
-    Collated,
     ColumnRef,
     Const,
     Expression,
-    FieldSelect,
     NullTest,
-    Param,
     RowExpr,
     RowFact,
 )
@@ -138,18 +135,7 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
             location,
             detail="It could refer to either a PL/pgSQL variable or a table column.",
         )
-    if variable is None:
-        return column
-    whole = variable
-    while isinstance(whole, FieldSelect):
-        whole = whole.arg
-    if isinstance(whole, Param) and whole.type == oids.RECORD:
-        for collation in variables.field_collations(whole.index):
-            scope.shared.meet_collation(collation)
-    elif isinstance(whole, Collated):
-        scope.shared.by_language = True
-    scope.shared.meet_type(whole.type)
-    return variable
+    return column if variable is None else scope.shared.meet_variable(variable)
 
 
 _NO_COLUMNS = {

@@ -83,7 +83,8 @@ def _bind_parameter(scope: Scope, node: Node) -> Expression:
         param = Param(number - 1, oids.UNKNOWN)
         shared.untyped[id(param)] = (param, location)
         return param
-    return Param(number - 1, known)
+    param, variables = Param(number - 1, known), shared.env.variables
+    return param if variables is None else shared.meet_variable(variables.collated(param, shared.catalog))
 
 
 @binds("TypeCast")

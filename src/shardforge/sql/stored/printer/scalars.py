@@ -113,6 +113,8 @@ def _parameter(p: Printer, node: Node) -> Term:
 
 def _variable(p: Printer, value: tree.Expression) -> Term:
     """A parameter of the routine, or a field of one."""
+    if isinstance(value, tree.Collated):  # by its domain
+        return _variable(p, value.arg)
     if isinstance(value, tree.FieldSelect):
         fields = fields_of(p.writer_scope.shared, value.arg) or ()
         return _field(_variable(p, value.arg), fields[value.offset][0])
