@@ -316,9 +316,9 @@ class Derivation:
     def _of_sources(self, column: ColumnId) -> _Collation:
         """What a column's values bring. A COLLATE in one side of a set operation overrules the other side."""
         sources = self._sources.get(column, ())
-        return _merged(
-            self._of(self._as_written(one) if isinstance(one, int) and sources[1:] else one) for one in sources
-        )
+        if len(sources) > 1:
+            sources = tuple(self._as_written(one) if isinstance(one, int) else one for one in sources)
+        return _merged(map(self._of, sources))
 
     def _as_written(self, value: Expression | ColumnId) -> Expression | ColumnId:
         """The expression in the select list that makes a column; anything else itself."""
