@@ -63,6 +63,8 @@ async def test_tls_ends_where_the_client_connected(loop: str, tmp_path: Path) ->
         assert connection.tls
         plain = await both.connect(ssl=False)
         assert sorted(c.tls for c in both.other.server.connections) == [False, True]
+        listed = await plain.fetch("SELECT ssl, version, cipher LIKE 'TLS%', bits >= 128 FROM pg_stat_ssl ORDER BY 1")
+        assert {tuple(row) for row in listed} == {(False, None, None, None), (True, "TLSv1.3", True, True)}
         await plain.close()
         await client.close()
         if psycopg.pq.version() >= 170000:

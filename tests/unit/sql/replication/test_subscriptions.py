@@ -37,6 +37,8 @@ async def test_a_missing_column_is_waited_for_and_a_new_table_is_copied_at_refre
         await both.source.execute("ALTER TABLE t ADD more int; INSERT INTO t VALUES (1, 1)")
         waits = "SELECT last_error LIKE '%missing replicated columns: \"more\"%' FROM pg_stat_subscription"
         await eventually(lambda: both.copy.fetchval(waits), True)
+        counted = "SELECT apply_error_count > 0 FROM pg_stat_subscription_stats"
+        await eventually(lambda: both.copy.fetchval(counted), True)
         await both.copy.execute("ALTER TABLE t ADD more int")
         await both.at_both("CREATE TABLE late (id int)")
         await both.source.execute("INSERT INTO late VALUES (1)")
