@@ -52,7 +52,7 @@ from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.stored.expressions import columns_of, is_volatile
 from shardforge.sql.stored.rules import ruled
-from shardforge.sql.types.registry import format_type
+from shardforge.sql.types.registry import format_type, type_by_oid
 
 
 class Retyped(NamedTuple):
@@ -77,7 +77,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         columns[found.old.id] = found
     for column in columns.values():
         _check_not_generated_from(ddl, table, column.old)
-        _check_unused(ddl, table, column.old)
+        _check_unused(ddl, table, column)
     refuse_stored(ddl, table)
     new = table
     for column in columns.values():
@@ -101,7 +101,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         new = await rewrite_columns(ddl, table, new, values)
     await retext_statistics(ddl, new, new)
     for column in columns.values():
-        _check_unused(ddl, table, column.old)  # none was made before the table was locked exclusively
+        _check_unused(ddl, table, column)  # none was made before the table was locked exclusively
         if column.new.virtual:
             await verify_virtual(ddl, new, column.new)
         if column.new.identity and column.new.type_oid != column.old.type_oid:
@@ -161,21 +161,32 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     return Retyped(column, changed, value, "raw_default" not in node and same, "raw_default" not in node)
 
 
-def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
-    """Raises: 0A000 if a definition reads the column, and is not bound again over its new type."""
+def _check_unused(ddl: Ddl, table: Table, retyped: Retyped) -> None:
+    """Raises: 0A000 if a definition reads the column, and may not keep its meaning over the new type."""
+    column = retyped.old
     check_no_policy(table, column.id, column.name, [other for other in ddl.catalog.tables() if other.policies])
     for relation, view in sorted(ddl.catalog.queries(), key=lambda item: item[0].id):
         if (table.id, column.id) in view.depends_on_columns:
             raise _used("by a view or rule", f"rule _RETURN on {describe(ddl, relation)}", column)
+    # PostgreSQL refuses the following too. Here they are kept as text, and earlier releases have accepted the change.
+    if _is_of_same_kind(column.type_oid, retyped.new.type_oid):
+        return
     for holder, rule in ruled(ddl.catalog):
         if (table.id, column.id) in rule.depends_on_columns:
             raise _used("by a view or rule", f"rule {rule.name} on {describe(ddl, holder)}", column)
     plan = DropPlan()
     Dependents(ddl, plan).of_column(table, column)
     for _, trigger in plan.triggers.values():
-        raise _used("in a trigger definition", f"trigger {trigger.name} on {describe(ddl, table)}", column)
+        if trigger.condition is not None:
+            raise _used("in a trigger definition", f"trigger {trigger.name} on {describe(ddl, table)}", column)
     for routine in plan.routines.values():
         raise _used("by a function or procedure", describe(ddl, routine), column)
+
+
+def _is_of_same_kind(old: int, new: int) -> bool:
+    """Whether two types are both numbers, both texts or both times, or are the same."""
+    category = type_by_oid(old).category
+    return old == new or (category in ("N", "S", "D") and category == type_by_oid(new).category)
 
 
 def _used(where: str, user: str, column: Column) -> QueryError:
