@@ -20,6 +20,7 @@ PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
 ADDED_FIELDS = {
     "Database.connection_limit",
     "Index.computed_by",
+    "Index.scattered",
     "IndexColumn.digest",
     "Operator.comment",
     "PartitionColumn.digest",

@@ -54,7 +54,7 @@ from shardforge.sql.ddl.object_locks import (
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.versions import ClusterVersion, VersionGate
+from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import StoredRelation
@@ -157,16 +157,6 @@ class Ddl:
         """25001 inside a transaction block."""
         if self.ctx.in_block:
             raise TransactionError(f"{statement} cannot run inside a transaction block", "25001")
-
-    def allows(self, version: ClusterVersion) -> bool:
-        """Whether the definitions that came with a version may be stored."""
-        return self.store.coordinator.client.host.gate.allows(version)
-
-    def require(self, version: ClusterVersion, what: str) -> None:
-        """Raises: 0A000 while the cluster may have nodes that would misread such a definition."""
-        if not self.allows(version):
-            hint = "Finish the upgrade of all nodes first."
-            raise unsupported(f"{what} in a cluster below version {version.label}", hint=hint)
 
     async def new_oid(self) -> int:
         """An oid for a new object."""

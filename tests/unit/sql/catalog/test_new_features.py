@@ -19,7 +19,30 @@ from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.versions import OLDEST
 from tests.inprocess import failure, run, running_node, session_of
 
+ANY_CASE = "CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
 NEW = {
+    "an index that gives its shard key a nondeterministic collation": [
+        ANY_CASE,
+        "CREATE TABLE t (org text PRIMARY KEY) WITH (shard_key = org)",
+        "CREATE INDEX ON t (org COLLATE any_case)",
+        "CREATE TABLE referring (name text COLLATE any_case REFERENCES t)",
+        "CREATE UNIQUE INDEX ON t (org COLLATE any_case)",
+    ],
+    "a primary key with a nondeterministic collation": [
+        ANY_CASE,
+        "CREATE TABLE t (name text COLLATE any_case UNIQUE)",
+        "ALTER TABLE t ADD PRIMARY KEY (name)",
+    ],
+    "a partition key with a nondeterministic collation": [
+        ANY_CASE,
+        'CREATE TABLE sorted (name text COLLATE "de-x-icu") PARTITION BY RANGE (name)',
+        "CREATE TABLE t (name text COLLATE any_case) PARTITION BY LIST (name)",
+    ],
+    "XPath or XMLROOT in an expression": [
+        "CREATE FUNCTION public.xpath(int) RETURNS int IMMUTABLE RETURN 1",
+        "CREATE TABLE t (x xml, note text DEFAULT 'xpath(', n int DEFAULT xpath(1))",
+        "ALTER TABLE t ADD CHECK (xmlexists('/a' PASSING x))",
+    ],
     "a column of type jsonpath": ["CREATE TABLE t (a int)", "ALTER TABLE t ADD paths jsonpath[]"],
     "a comment on an operator": [
         "CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)",

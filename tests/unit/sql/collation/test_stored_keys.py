@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.tables import alter_options
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.collation import icu
@@ -145,17 +144,3 @@ async def test_a_new_type_is_refused_where_a_new_constraint_would_be() -> None:
             await run_script(session, definition)
             assert (await failure(session, "ALTER TABLE t ALTER name TYPE text COLLATE any_case")).sqlstate == "0A000"
             await run(session, "DROP TABLE t")
-
-
-async def test_what_the_previous_release_would_misread_waits_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with with_any_case() as session:
-        await run(session, "CREATE TABLE t (org text PRIMARY KEY) WITH (shard_key = org)")
-        monkeypatch.setattr(Ddl, "allows", lambda ddl, version: False)
-        for statement in (
-            "CREATE UNIQUE INDEX ON t (org COLLATE any_case)",
-            "CREATE TABLE n (name text COLLATE any_case PRIMARY KEY)",
-            "CREATE TABLE n (name text COLLATE any_case) PARTITION BY LIST (name)",
-            "CREATE TABLE n (name text COLLATE any_case REFERENCES t)",
-        ):
-            error = await failure(session, statement)
-            assert (error.sqlstate, error.hint) == ("0A000", "Finish the upgrade of all nodes first."), statement

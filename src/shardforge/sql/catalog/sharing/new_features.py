@@ -15,13 +15,20 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import CompositeType, Database, Domain, Routine, Table, View
 from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.catalog.typenames import expressions_of
 from shardforge.sql.types import oids
+from shardforge.sql.types.collation.orders import is_deterministic
 from shardforge.sql.types.registry import format_type
 from shardforge.versions import ClusterVersion, VersionGate
 
 SINCE: Final = ClusterVersion.V0_5
 _NEW_IN_COLUMNS: Final = (oids.ACLITEM, oids.JSONPATH, oids.PG_NODE_TREE, oids.REFCURSOR, oids.TID)
 _INSERTS_DEFAULTS: Final = re.compile(r"INSERT INTO [^(']* DEFAULT VALUES")
+_XML_CALL: Final = re.compile(
+    r"""'[^']*'|"[^"]*"|"""  # a constant or a name may contain any of the words
+    r"(?<![\w$])(xpath|xpath_exists|xmlexists|xmlroot) ?\(",
+    re.IGNORECASE,
+)
 
 
 def new_feature(descriptor: Descriptor) -> str:
@@ -54,3 +61,18 @@ def _features(descriptor: Descriptor) -> Iterator[str]:
         yield from ("DEFAULT VALUES in a rule" for action in actions if _INSERTS_DEFAULTS.match(action))
     if isinstance(descriptor, Routine) and any(operator.comment for operator in descriptor.operators):
         yield "a comment on an operator"
+    if isinstance(descriptor, Table):
+        yield from _of_keys(descriptor)
+    if isinstance(descriptor, Table | Domain):
+        calls = (name for text in expressions_of(descriptor) for name in _XML_CALL.findall(text) if name)
+        yield from ("XPath or XMLROOT in an expression" for _ in calls)
+
+
+def _of_keys(table: Table) -> Iterator[str]:
+    for index in table.indexes:
+        if index.scattered:
+            yield "an index that gives its shard key a nondeterministic collation"
+        if index.is_primary_key and any(part.sort_keys for part in index.columns):
+            yield "a primary key with a nondeterministic collation"
+    if table.partitioning is not None and not all(is_deterministic(key.order) for key in table.partitioning.columns):
+        yield "a partition key with a nondeterministic collation"

@@ -59,7 +59,6 @@ from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.collation.orders import recorded, without_digest
 from shardforge.sql.types.registry import format_type, output_function
 from shardforge.sql.virtual.indexes import is_valid
-from shardforge.versions import ClusterVersion
 
 _STRATEGIES: Final = {
     "PARTITION_STRATEGY_LIST": LIST,
@@ -91,7 +90,6 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
         column = PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
         if is_nondeterministic(collation := part.collation or collation_below(table, part)):
-            ddl.require(ClusterVersion.V0_5, "partitioning by a nondeterministic collation")
             order, digest = without_digest(recorded(order_of(collation)))
             column = replace(column, order=order, digest=digest)
         elif strategy == RANGE:

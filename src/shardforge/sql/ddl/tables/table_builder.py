@@ -50,7 +50,6 @@ from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
-from shardforge.versions import ClusterVersion
 
 INT8 = 20
 
@@ -497,15 +496,15 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
 
 
 def check_key_columns(ddl: Ddl, source: Table, key: ForeignKey, target: Table) -> None:
-    """Raises: 42804, 42P21 or 0A000 unless a foreign key can compare its columns with the referenced ones."""
+    """Raises: 42804 or 42P21 unless a foreign key can compare its columns with the referenced ones."""
     check_comparable(source, key, target)
+    if ddl.catalog.database.postgresql_version < 18:
+        return
     for own, other in zip(key.columns, key.target_columns, strict=True):
         collations = {column_of(source, own).collation, column_of(target, other).collation}
         if len(collations) > 1 and any(map(is_nondeterministic, collations)):
-            if ddl.catalog.database.postgresql_version >= 18:
-                detail = "If either collation is nondeterministic, then both collations have to be the same."
-                raise QueryError(f'foreign key constraint "{key.name}" cannot be implemented', "42P21", detail=detail)
-            ddl.require(ClusterVersion.V0_5, "a foreign key between a nondeterministic collation and another one")
+            detail = "If either collation is nondeterministic, then both collations have to be the same."
+            raise QueryError(f'foreign key constraint "{key.name}" cannot be implemented', "42P21", detail=detail)
 
 
 def _delete_columns(table: Table, columns: list[Column], wanted: ForeignKeyDefinition) -> tuple[int, ...]:

@@ -54,8 +54,6 @@ def check_nondeterministic(ddl: Ddl, table: Table, index: Index) -> None:
         raise unsupported("an exclusion constraint over a column with a nondeterministic collation")
     if index.deferrable:
         raise unsupported("a deferrable key over a column with a nondeterministic collation")
-    if index.is_primary_key:
-        ddl.require(ClusterVersion.V0_5, "PRIMARY KEY over a column with a nondeterministic collation")
     if index.unique and any(part.expression is not None for part in loose):
         raise unsupported("a unique index over an expression with a nondeterministic collation")
 
@@ -94,9 +92,8 @@ def with_placement(ddl: Ddl, table: Table, index: Index) -> Index:
     index = replace(index, scattered=False)
     if not is_misplaced(table, index):
         return index
-    if index.unique:
-        ddl.require(ClusterVersion.V0_5, "a unique index over a shard_key by a nondeterministic collation")
-    return replace(index, scattered=ddl.allows(ClusterVersion.V0_5))
+    # Amid an upgrade only a unique index is refused for it. Others may lie as the previous release places them.
+    return replace(index, scattered=index.unique or ddl.gate.allows(ClusterVersion.V0_5))
 
 
 def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:
