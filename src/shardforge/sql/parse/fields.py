@@ -161,7 +161,7 @@ _RELATIONS: Final = {
     "AlterSeqStmt": "sequence:RangeVar options missing_ok",
     "AlterStatsStmt": "defnames stxstattarget missing_ok",
     "AlterTableCmd": f"subtype name num newowner:RoleSpec def missing_ok {_BEHAVIOR}",
-    "AlterTableMoveAllStmt": "orig_tablespacename new_tablespacename objtype roles nowait",
+    "AlterTableMoveAllStmt": "orig_tablespacename new_tablespacename objtype roles",
     "AlterTableStmt": "relation:RangeVar cmds objtype missing_ok",
     "ClusterStmt": "relation:RangeVar indexname params",
     "ColumnDef": "colname typeName:TypeName raw_default collClause:CollateClause constraints storage_name",

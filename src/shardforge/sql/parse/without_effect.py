@@ -22,7 +22,7 @@ WITHOUT_EFFECT: Final = {
     "Storage parameters": Clause(),
     "TABLESPACE": Clause(
         "IndexStmt.tableSpace IntoClause.tableSpaceName CONSTR_PRIMARY.indexspace CONSTR_UNIQUE.indexspace"
-        " CONSTR_EXCLUSION.indexspace"
+        " CONSTR_EXCLUSION.indexspace AlterTableMoveAllStmt.nowait"
     ),
     "Names of constraints": Clause(
         "CONSTR_NULL.conname CONSTR_DEFAULT.conname CONSTR_IDENTITY.conname CONSTR_GENERATED.conname"
