@@ -14,7 +14,7 @@ from shardforge.errors import DatabaseError, QueryError
 from shardforge.server.redaction import redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.parse import parse
-from shardforge.sql.parse.lexemes import lexemes
+from shardforge.sql.parse.lexemes import constants_and_comments, lexemes
 from tests.inprocess import run_text, running_node, session_of
 
 GOLDEN = Path(__file__).parents[1] / "golden"
@@ -118,3 +118,12 @@ def test_show_shards_takes_comments() -> None:
 def test_the_shell_finds_the_end_of_a_statement_among_comments() -> None:
     assert all(map(is_complete, ["SELECT 1;\n", "SELECT 1; -- done\n", "SELECT '--'; /* a /* b */ c */\n"]))
     assert not any(map(is_complete, ["SELECT 1 -- more;\n", "SELECT /* a;\n", "SELECT 'a;\n"]))
+
+
+def test_the_search_for_constants_finds_those_that_the_whole_scanner_finds() -> None:
+    chance = random.Random(1)
+    pieces = [*"'\"$.-/*\\ \nEeuUxn_é1;:<", "--", "/*", "*/", "$a$", "$1", "&", "..", "1e-", "''"]
+    for _ in range(5000):
+        text = "".join(chance.choices(pieces, k=chance.randrange(12)))
+        wanted = [one for one in lexemes(text) if one.kind not in ("word", "quoted", "parameter", "sign")]
+        assert list(constants_and_comments(text)) == wanted, text

@@ -12,12 +12,11 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from shardforge.sql.parse.lexemes import lexemes
+from shardforge.sql.parse.lexemes import constants_and_comments
 
 SHOWN_MAX: Final = 10_000
 """The most characters of a text that are shown."""
 
-_KEPT: Final = ("word", "quoted", "parameter", "sign")
 _password = re.compile(r"\s*+(?:create|alter)\s++(?:role|user|group)\b.*?\bpassword\b", re.IGNORECASE | re.DOTALL)
 _secret = re.compile(r"password|subscription", re.IGNORECASE)
 
@@ -27,20 +26,23 @@ def logged_message(message: str, statement: str) -> str:
     return message.partition(" at or near ")[0] if _secret.search(statement, 0, SHOWN_MAX) else message
 
 
-def redacted(text: str) -> str:
-    """The text with a question mark for each constant, and without comments."""
-    return _redacted(text[:SHOWN_MAX])  # the cache must not keep texts of megabytes
+def redacted(text: str, length: int = SHOWN_MAX) -> str:
+    """The text with a question mark for each constant, and without comments. It is cut after `length` characters."""
+    return _redacted(text[:SHOWN_MAX], length)  # the cache must not keep texts of megabytes
 
 
 @lru_cache(maxsize=1024)
-def _redacted(text: str) -> str:
-    pieces: list[str] = []
-    done = 0
-    for kind, start, end, _ in lexemes(text):
-        if kind not in _KEPT:
-            parts_words = start > 0 and not text[start - 1].isspace() and text[end : end + 1].strip() != ""
-            pieces += [text[done:start], "?" if kind != "comment" else " " if parts_words else ""]
-            done = end
-    found = "".join([*pieces, text[done:]])
+def _redacted(text: str, length: int) -> str:
+    found, done = "", 0
+    for kind, start, end, _ in constants_and_comments(text):
+        found += text[done:start]
+        done = end
+        if kind != "comment":
+            found += "?"
+        elif start > 0 and not text[start - 1].isspace() and text[end : end + 1].strip():
+            found += " "  # the comment has stood between two words
+        if len(found) >= length:
+            break
+    found = (found + text[done:])[:length]
     secret = _password.match(found)
     return found if secret is None else secret[0] + " ..."

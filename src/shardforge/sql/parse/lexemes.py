@@ -19,11 +19,15 @@ _GOES_ON: Final = rf"'(?>(?:[ \t\f\v]|{_LINE_COMMENT})*)[\n\r](?>(?:[ \t\n\r\f\v
 """What stands between two parts of a string. It has a line break, and no comment of the form `/* */`."""
 _PLAIN: Final = rf"'(?>(?:[^']++|''|{_GOES_ON})*)"
 _ESCAPED: Final = rf"'(?>(?:[^'\\]++|\\.?|''|{_GOES_ON})*)"
+_BLANKS: Final = r"[ \t\n\r\f\v]*+"
+_NAMES_AND_SIGNS: Final = rf"""(?>(?:
+    [^{_LETTER}0-9'"$./-]++ | "[^"]*+" | (?! [eEbBxXnN]' | [uU]&' ) [{_LETTER}][{_LETTER}0-9$]*+ | \.(?![0-9.])
+)*)"""
 
 
-def _pattern(unmarked_string: str) -> re.Pattern[str]:
+def _pattern(unmarked_string: str, skipped: str = _BLANKS) -> re.Pattern[str]:
     return re.compile(
-        rf"""[ \t\n\r\f\v]*+ (?:
+        rf"""{skipped} (?:
             (?P<comment> {_LINE_COMMENT} | /\* )
           | (?P<string> [eE]{_ESCAPED} | (?:[bBxX]|[uU]&){_PLAIN} | [nN]?{unmarked_string} )
           | (?P<quoted> "(?>(?:[^"]++|"")*) )
@@ -39,6 +43,7 @@ def _pattern(unmarked_string: str) -> re.Pattern[str]:
 
 _STANDARD: Final = _pattern(_PLAIN)
 _WITH_BACKSLASHES: Final = _pattern(_ESCAPED)
+_BEYOND_NAMES: Final = _pattern(_PLAIN, _NAMES_AND_SIGNS)
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 _IN_STRING: Final = re.compile(rf"\\.|''|({_GOES_ON})", re.DOTALL)
 _IN_PLAIN_STRING: Final = re.compile(rf"''|({_GOES_ON})")
@@ -57,7 +62,15 @@ class Lexeme(NamedTuple):
 
 def lexemes(text: str, *, backslashes_escape: bool = False) -> Iterator[Lexeme]:
     """Yield all of a text but its blanks. A string in several parts is one lexeme."""
-    pattern = _WITH_BACKSLASHES if backslashes_escape else _STANDARD
+    return _matches(_WITH_BACKSLASHES if backslashes_escape else _STANDARD, text)
+
+
+def constants_and_comments(text: str) -> Iterator[Lexeme]:
+    """Yield only these lexemes. The others are skipped several times faster than `lexemes` finds them."""
+    return (one for one in _matches(_BEYOND_NAMES, text) if one.kind in ("comment", "string", "dollars", "number"))
+
+
+def _matches(pattern: re.Pattern[str], text: str) -> Iterator[Lexeme]:
     at = 0
     while (found := pattern.match(text, at)) is not None:
         yield_point()
