@@ -123,7 +123,7 @@ def test_a_new_message_waits_for_the_raise() -> None:
 
 @pytest.mark.mutant
 def test_a_message_that_passes_the_gate_by_is_noticed() -> None:
-    with mutated(ProcessCalls.gather, "self._gate.allows(method.since)", "True"):
+    with mutated(ProcessCalls.gather, "self.are_understood(method)", "True"):
         assert play_upgrade(ask_novel) == ["method session.novel is used too early"]
 
 

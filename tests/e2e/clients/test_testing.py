@@ -235,8 +235,7 @@ def test_a_pool_connects_again_at_the_last_moment(monkeypatch, shardforge_url):
 
     def connect_before_the_drop(connection, statement, *others):
         if "DROP DATABASE" in str(statement):
-            with pytest.raises(psycopg.OperationalError, match="not currently accepting"):
-                kept.append(psycopg.connect(shardforge_url))
+            kept.append(psycopg.connect(shardforge_url))
         return execute(connection, statement, *others)
 
     monkeypatch.setattr(psycopg.Connection, "execute", connect_before_the_drop)

@@ -116,9 +116,9 @@ QUERIES = [
     r"SELECT count(*) FROM sale WHERE 'C:\Zip\' || note ~ '^.*\\Zip.*\Z' AND 'भारत' || id::text ~ '^\w+$'",
     "SELECT note IS DISTINCT FROM 'note 1', note NOT IN ('note 2', 'note 3'), pieces <> ALL ('{1,2}')"
     " FROM sale ORDER BY id",
-    "SELECT count(*) FROM (SELECT 1 FROM sale HAVING true) t",
-    "SELECT count(*) FROM (SELECT 1 FROM sale WHERE tax < 0 GROUP BY ()) t",
-    "SELECT count(*) FROM (SELECT FROM sale GROUP BY GROUPING SETS ((), ())) t",
+    "SELECT count(*) FROM (SELECT max(tax) FROM sale HAVING true) t",
+    "SELECT count(*) FROM (SELECT max(tax) FROM sale WHERE tax < 0 GROUP BY ()) t",
+    "SELECT count(*) FROM (SELECT max(tax) FROM sale GROUP BY GROUPING SETS ((), ())) t",
     "SELECT count(*) FROM (SELECT FROM sale WHERE tax < 0 GROUP BY GROUPING SETS (paid, (), ())) t",
     "SELECT count(*) FROM (SELECT FROM sale WHERE tax < 0 GROUP BY 1 + 1) t",
     "SELECT count(*) FROM sale WHERE EXISTS (SELECT 1 FROM person WHERE id = -pieces HAVING true)",
