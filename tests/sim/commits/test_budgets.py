@@ -47,8 +47,9 @@ SLOW = {
         "read": Budget(1.5, round_trips=0.9),
         "update": Budget(2.4, 0.2, 0.15, 0.07, 3.0, 1),
         "transfer": Budget(9.5, 0.5, 0.35, 0.15, 5.5, 2),
-        "tenant": Budget(11, 0.6, 0.5, None, 7, 1),
     },
+    # A usual run of tenants lasts 0.3 s. Its entries then vary by a sixth with the order of events.
+    "8:8 --length=3": {"tenant": Budget(11, 0.53, 0.5, None, 7, 1)},
     "8:16": {"update": Budget(entries=0.33), "transfer": Budget(entries=1.1)},
 }
 
