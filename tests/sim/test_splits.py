@@ -28,6 +28,8 @@ from tests.sim.seeds import assert_noticed
 SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10)
 FIRST_SEED = 200
 BATCH = 10
+SPARE_SEEDS = 100_000
+"""A batch goes on with seeds from so far away if the other faults have prevented too many of its splits."""
 MINUTES = 0.15
 WORKLOADS = ("append", "bank", "register", "counter", "ddl")
 FAULTS = (*KINDS, "split", "split", "split", "split")
@@ -47,7 +49,10 @@ def _simulate(seed: int) -> Report:
 @pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + SEEDS, BATCH))
 def test_nothing_is_wrong_while_shards_split(first: int) -> None:
     splits = 0
-    for seed in range(first, first + BATCH):
+    spare = range(first + SPARE_SEEDS, first + SPARE_SEEDS + BATCH)
+    for seed in (*range(first, first + BATCH), *spare):
+        if seed in spare and splits > BATCH // 2:
+            break
         report = _simulate(seed)
         assert not report.violations, report
         splits += report.splits
