@@ -186,7 +186,9 @@ cut-soak: $(READY)  ## simulated clusters that must make progress while single l
 	$(BIN)/shardforge sim --cuts --runs 100 --minutes 0.5 --workload register --nodes 6 --observers 1
 
 sick-soak: $(READY) $(RUNS)/.ready  ## simulated and real clusters must make progress beside a sick node; about half an hour
-	$(RUNS)/bin/shardforge sim --sick --runs 100 --minutes 0.5 --workload bank --nodes 3
+	$(RUNS)/bin/shardforge sim --sick --runs 60 --minutes 0.5 --workload bank --nodes 3
+	$(RUNS)/bin/shardforge sim --sick --runs 20 --minutes 0.5 --workload loads --nodes 3
+	$(RUNS)/bin/shardforge sim --sick --runs 20 --minutes 0.5 --workload backup --nodes 3
 	$(RUNS)/bin/shardforge sim --sick --runs 50 --minutes 0.5 --workload append --nodes 5
 	$(RUNS)/bin/python -m tests.e2e.harnesses.sickness
 

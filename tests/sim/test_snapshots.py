@@ -5,6 +5,7 @@ SIM_SEEDS sets how many runs there are.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from unittest.mock import patch
 
@@ -12,11 +13,13 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
+from shardforge.shard.replica.member import GroupMember
 from shardforge.shard.snapshot import fetch
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.sim import cluster
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
+from tests.sim.scenes import Cluster, run_scene
 from tests.sim.seeds import assert_noticed
 
 SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) // 20)
@@ -41,6 +44,35 @@ def test_nothing_is_wrong_when_snapshots_are_cut_off(first: int) -> None:
         assert not report.violations, report
         interruptions += report.interruptions
     assert interruptions >= BATCH // 2
+
+
+async def _copy_beside_writes(cluster: Cluster) -> None:
+    """Node 3 gets a snapshot that takes several times as long as the leader's log lasts."""
+    await cluster.lead(1, 1)
+    client, key = await cluster.session(1), cluster.ids_in(1)[0]
+    await client.run("CREATE TABLE wide (id int, n int, filler text, PRIMARY KEY (id, n)) WITH (shard_key = 'id')")
+    await cluster.crash(3)
+    for n in range(300):
+        await client.run(f"INSERT INTO wide VALUES ({key}, {n}, repeat('x', 600))")
+    await cluster.restart(3)
+    for n in range(300, 600):
+        await client.run(f"INSERT INTO wide VALUES ({key}, {n})")
+        await asyncio.sleep(0.005)
+    group = cluster[1].host.find(1).group
+    assert group.followers()[3] > group.last_index - 10, "it has not caught up"
+    assert group.last_index - group.first_index < 60, "the log is short again"
+
+
+def test_a_replica_catches_up_although_its_copy_outlasts_the_log() -> None:
+    run_scene(_copy_beside_writes)
+
+
+@pytest.mark.mutant
+@pytest.mark.interpreted
+def test_a_build_that_cuts_the_log_behind_a_snapshot_is_noticed() -> None:
+    forgetful = patch.object(GroupMember, "spare_for_snapshots", lambda _group, cut_to: cut_to)
+    with forgetful, pytest.raises(AssertionError, match="has not caught up"):
+        run_scene(_copy_beside_writes)
 
 
 _pull = Fetch.pull

@@ -19,6 +19,7 @@ from shardforge.shard.disk.full_disk import lacks_room
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
+from shardforge.shard.replica.member import GroupMember
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, EngineError
 from shardforge.storage.files import is_full
@@ -28,6 +29,8 @@ CLEARED_BYTES = 1 << 20
 """A flush is due this many logged bytes after a span was emptied. Until then, key lookups cost more."""
 LOG_FLUSHES = 4
 """A log is cut when it holds the bytes of this many flushes."""
+CATCH_UP_FLUSHES = 16
+"""A log grows up to the bytes of this many flushes for a member that catches up from a snapshot."""
 AGAIN_NS = 1_000_000_000
 """How long after a flush that found no room another one begins."""
 
@@ -39,15 +42,15 @@ class Flusher:
         self,
         machine: StateMachine,
         context: ReplicaContext,
-        spare_log: Callable[[], bool],
+        group: GroupMember,
         cut: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        """`spare_log` says whether to keep some log for other members. `cut` is called when a cut is due."""
+        """`cut` is called when a cut is due."""
         self._machine = machine
         self._options = context.options
         self._blocking = context.blocking
-        self._spare_log = spare_log
+        self._group = group
         self._keeps_logs = context.keeps_logs
         self._cut = cut
         self._stop = failed
@@ -106,10 +109,16 @@ class Flusher:
         long = kept > options.log_entries_max or log.size > LOG_FLUSHES * self._flush_bytes
         cuts = (long or shrink) and kept > 0 and not self._keeps_logs()
         await self._copy_catalog(flushed if cuts else log.base_index, shrink=shrink)
-        if cuts:
+        if not cuts:
+            return
+        cut_to = flushed
+        if not shrink and not self._group.alone:
             # Members that lag a little are sent entries, not the whole state.
-            spare = min(options.flush_entries, kept // 2) if self._spare_log() and not shrink else 0
-            self._cut_to = flushed - spare
+            cut_to -= min(options.flush_entries, kept // 2)
+            if log.size <= CATCH_UP_FLUSHES * self._flush_bytes:
+                cut_to = self._group.spare_for_snapshots(cut_to)
+        if cut_to > log.base_index:
+            self._cut_to = cut_to
             self._cut()
 
     @property
@@ -123,7 +132,7 @@ class Flusher:
         If the disk is full and the log is to shrink, the copy is left out, because the space matters more.
         """
         machine = self._machine
-        if machine.id != META_SHARD or since <= FIRST or self._spare_log():
+        if machine.id != META_SHARD or since <= FIRST or not self._group.alone:
             return
         try:
             await self._blocking.run(partial(machine.files.copy_catalog, machine.engine, since))

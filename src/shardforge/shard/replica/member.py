@@ -59,6 +59,8 @@ class GroupMember:
         self._idle_index = self._idle_since_us = 0
         self._telling: asyncio.TimerHandle | None = None
         """The timer at whose end the other members are told what is committed."""
+        self._catching_up: dict[int, int] = {}
+        """The members that were sent a snapshot and still lag, each with the entry that it had at the last cut."""
         is_new = not machine.log.last_index
         machine.state = found(machine.engine, machine.log, voters)
         self.reader = LogReader(machine.log, membership_of(machine.engine), machine.state, machine.pin_applied_state)
@@ -307,6 +309,21 @@ class GroupMember:
         if self._machine.pins.expire(self._clock.monotonic_ns() / 1e9) and self.core.is_leader:
             for node in sorted(self.core.raft.tracker.progress.keys() - self._machine.pins.pullers()):
                 self.core.report_snapshot(node, failed=True)
+
+    def spare_for_snapshots(self, cut_to: int) -> int:
+        """Return the index up to which the log may be cut, if the members that get a snapshot are to catch up.
+
+        Without the entries behind its snapshot, a member would need the next one at once, and might never catch up.
+        Once it has the snapshot, it must get further between two cuts.
+        """
+        members = self.core.raft.tracker.progress if self.is_leader else {}
+        needs = {
+            node: known.pending_snapshot or known.match
+            for node, known in members.items()
+            if known.pending_snapshot or known.match > self._catching_up.get(node, known.match)
+        }
+        self._catching_up = {node: members[node].match for node, index in needs.items() if index < cut_to}
+        return min([cut_to, *needs.values()])
 
     def _begin_fetch(self, message: Message) -> None:
         assert message.snapshot is not None, "a snapshot's message names it"

@@ -87,7 +87,7 @@ class Replica:
         self._writer = LogWriter(machine.log, group.reader, machine.room, context)
         self._has_turn = self._closing = self._check_due = self._chores_due = self._record_due = False
         self._end: asyncio.Task[None] | None = None
-        self.flusher = Flusher(machine, context, lambda: not group.alone, self.wake, self.fail)
+        self.flusher = Flusher(machine, context, group, self.wake, self.fail)
         self.compactions = Compactor(machine, context, self.flusher.failed, self._check_engine_soon)
         self.repair = Repair(machine, group, context, self.wake, self._skip, self._repaired)
 
