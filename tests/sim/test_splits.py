@@ -28,8 +28,6 @@ from tests.sim.seeds import assert_noticed
 SEEDS = max(10, int(os.environ.get("SIM_SEEDS", "100")) * 3 // 10)
 FIRST_SEED = 200
 BATCH = 10
-SPARE_SEEDS = 100_000
-"""A batch goes on with seeds from so far away if the other faults have prevented too many of its splits."""
 MINUTES = 0.15
 WORKLOADS = ("append", "bank", "register", "counter", "ddl")
 FAULTS = (*KINDS, "split", "split", "split", "split")
@@ -40,7 +38,7 @@ def _simulate(seed: int) -> Report:
         seed,
         minutes=MINUTES,
         workload=WORKLOADS[seed % 5],
-        faults=FAULTS,
+        faults=(*KINDS, *["split"] * len(KINDS)),  # half of all faults, however many other kinds there are
         nodes=(3, 5, 3)[seed % 3],
     )
 
@@ -49,10 +47,7 @@ def _simulate(seed: int) -> Report:
 @pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + SEEDS, BATCH))
 def test_nothing_is_wrong_while_shards_split(first: int) -> None:
     splits = 0
-    spare = range(first + SPARE_SEEDS, first + SPARE_SEEDS + BATCH)
-    for seed in (*range(first, first + BATCH), *spare):
-        if seed in spare and splits > BATCH // 2:
-            break
+    for seed in range(first, first + BATCH):
         report = _simulate(seed)
         assert not report.violations, report
         splits += report.splits
