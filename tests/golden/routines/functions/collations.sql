@@ -108,9 +108,9 @@ create function calls_it() returns bool language plpgsql as $$ declare n guest.n
 ---
 select calls_it()
 ---
-create function mixed(x text) returns bool language plpgsql as $$ declare p text collate "POSIX" := 'a'; begin return p < x; end $$
+create function mixed(x text) returns bool language plpgsql as $$ declare p text collate "de-x-icu" := 'a'; begin return p < x; end $$
 ---
-select mixed('B'), mixed('B' collate "POSIX")
+select mixed('B'), mixed('B' collate "de-x-icu")
 ---
 select mixed('B' collate "C")
 ---
@@ -240,7 +240,7 @@ select count(*) from (select distinct who from visit) s
 ---
 select count(*) from visit a join visit b using (who)
 ---
-create table two (x text collate "C", y text collate "POSIX")
+create table two (x text collate "C", y text collate "de-x-icu")
 ---
 insert into two values ('a', 'b')
 ---

@@ -69,3 +69,12 @@ async def test_a_check_may_compare_two_collations_that_order_bytes(node: Node, s
     await run(session, 'create table a (x text collate "C", y text collate "POSIX", check (x < y))')
     await run(session, "insert into a values ('B', 'a')")
     assert (await failure(session, "insert into a values ('a', 'B')")).sqlstate == "23514"
+
+
+@given_by(play)
+async def test_a_query_may_mix_two_collations_that_order_bytes(node: Node, session: Session) -> None:
+    """PostgreSQL refuses these, but earlier releases have answered them."""
+    await run(session, 'create table b (x text collate "C", y text collate "POSIX")')
+    await run(session, "insert into b values ('a', 'B')")
+    assert await run(session, "select x < y from b order by x || y") == [(False,)]
+    assert await run(session, "select x from b union select y from b order by 1") == [("B",), ("a",)]

@@ -141,8 +141,8 @@ class Derivation:
         return former_order_of(name) if self.default is None else order_of(name, self.default)
 
     def _is_in_doubt(self, found: _Collation) -> bool:
-        """Whether collations conflict. Earlier releases stored definitions in which two have the order of bytes."""
-        return len(found.names) > 1 and (not self.stored or any(map(self._order_of, found.names)))
+        """Whether collations conflict. Those that all have the order of bytes do not, though PostgreSQL says so."""
+        return len(found.names) > 1 and any(map(self._order_of, found.names))
 
     def _as_indexed(self, order: str, texts: Sequence[Expression]) -> str:
         """The order by the library of an older index, if the texts come from its column."""
