@@ -22,6 +22,8 @@ from shardforge.shard.calls.messages import (
     Call,
     LockFree,
     MovedError,
+    OnePhaseCommit,
+    Prewrite,
     ReadKeys,
     ScanSpans,
     TxnCall,
@@ -154,7 +156,9 @@ def _encoded(outcome: Answer | DatabaseError) -> bytes | DatabaseError:
 
 
 def _requests_in(call: Call[Answer]) -> int:
-    """The keys that `Leader.count` hears of. Those that no other node has sent count as the leader's own."""
+    """The keys that the shard's load counts. Those that no other node has sent count as the leader's own."""
     if type(call) is ReadKeys or type(call) is LockFree:
         return len(call.keys)
+    if type(call) is OnePhaseCommit or type(call) is Prewrite:
+        return len(call.writes) or 1
     return len(call.spans) if type(call) is ScanSpans else 1

@@ -64,8 +64,6 @@ REPLACED_SECONDS: Final = 10.0
 """How long a reader of damaged files waits until these are rebuilt, or another node leads the shard."""
 DECISION_SECONDS: Final = 1.0
 """Whoever waits longer for an intent looks whether the shard of its record has a leader."""
-SAMPLED: Final = 8
-"""One key in so many counts for the shard's load."""
 
 
 class CommitListener(Protocol):
@@ -163,7 +161,6 @@ class Leader(Tenure):
         """This is sent when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
         self._leased = 0
         """The lease was held at some moment after this timestamp was allocated."""
-        self._keys_asked = 0
         self._fragmented = 0
 
     @property
@@ -188,9 +185,7 @@ class Leader(Tenure):
 
     def count(self, key: bytes) -> None:
         """Count a request for a key towards the shard's load."""
-        self._keys_asked += 1
-        if not self._keys_asked % SAMPLED:
-            self.load.asked(key, SAMPLED)
+        self.load.count(key)
 
     # ---- calls -----------------------------------------------------------------------------------
 
