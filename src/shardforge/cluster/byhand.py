@@ -16,7 +16,7 @@ from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
 from shardforge.cluster.rebalance import SMALL_BYTES, Balance, byte_moves, movable, will_hold
-from shardforge.cluster.work import lone_shard, placed_by_work, work_moves
+from shardforge.cluster.work import clearing_moves, lone_shard, placed_by_work, work_moves
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.storage.open_files import no_room
@@ -91,11 +91,14 @@ def scattering(
     free = {shard.id for shard in movable(view, shards, under_way)}
     working = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
     moves: list[Move] = []
-    for _ in range(PASSES_MAX):
+    for _ in range(PASSES_MAX + (view.factor if view.reserved else 0)):  # a pass clears one replica of each shard
         large = [shard for shard in shards if shard.id not in working]
         held = will_hold(large, goals, view.able)
-        found = byte_moves(view, [shard for shard in large if shard.id in free], held, balance, len(free))
-        found += work_moves(view, [shard for shard in shards if shard.id in working], goals, free, 0.0, len(free))
+        small = [shard for shard in shards if shard.id in working]
+        found = clearing_moves(view, small, goals, [shard for shard in shards if shard.id in free], held, len(free))
+        if not found:
+            found = byte_moves(view, [shard for shard in large if shard.id in free], held, balance, len(free))
+            found += work_moves(view, small, goals, free, 0.0, len(free))
         moves += found
         made = {move.shard: move for move in found}
         shards = [_moved(shard, made[shard.id]) if shard.id in made else shard for shard in shards]

@@ -1,9 +1,10 @@
 """Chooses each shard's leader: a node that goes on voting, the shard's user, or the voter with room for it.
 
 A leader that is to lose its vote hands over first, to a voter that stays and answers. A cluster's only data shard is
-led by the controller. A shard goes to its user if that is less busy than its leader. The others are spread by weight
-(`work.py`), between nodes that differ by more than the band, if that brings them nearer to each other by more than the
-weight that moves. Where the two nodes share no shard, a chain of nodes between them passes one on each.
+led by the controller. Where there are several, a reserved process leads none that another voter can lead.
+A shard goes to its user if that is less busy than its leader. The others are spread by weight (`work.py`), between
+nodes that differ by more than the band, if that brings them nearer to each other by more than the weight that moves.
+Where the two nodes share no shard, a chain of nodes between them passes one on each.
 A leader that was not heard lately is left alone: the controller may have stalled, or else Raft elects another.
 The meta shard's leader is the controller; it is changed only when it must not vote any more.
 PURE. Source: augmenting paths, as in bipartite matching.
@@ -11,6 +12,7 @@ PURE. Source: augmenting paths, as in bipartite matching.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
@@ -54,18 +56,23 @@ def transfers_of(
             continue
         able = sorted((view.ready if goal is None else view.ready & goal.voters).intersection(shard.members.voters))
         heirs = [node for node in able if node != leader and node not in shard.shunned]
+        carriers = [node for node in heirs if node in view.carriers]
         if leader not in able:
             if able:
-                scales.make(Transfer(shard.id, leader, min(heirs or able, key=scales.led.__getitem__)))
+                scales.make(Transfer(shard.id, leader, scales.lightest(shard, heirs or able)))
         elif shard.id == META_SHARD or shard.id in resting or shard.occupied or shard.members.voters_outgoing:
             continue
         elif lone is not None:
             if lone[1] in heirs:
                 wanted[lone[1]] = Transfer(shard.id, leader, lone[1])
-        elif shard.user in heirs and view.use_of(shard.user).busy < min(BUSY, view.use_of(leader).busy):
+        elif leader not in view.carriers:
+            if carriers:
+                heir = scales.lightest(shard, [node for node in carriers if node not in wanted] or carriers)
+                wanted.setdefault(heir, Transfer(shard.id, leader, heir))
+        elif shard.user in carriers and view.use_of(shard.user).busy < min(BUSY, view.use_of(leader).busy):
             wanted.setdefault(shard.user, Transfer(shard.id, leader, shard.user))
         elif not stays_with_user(view, shard, leader):
-            scales.offers[leader][shard.id] = heirs
+            scales.offers[leader][shard.id] = carriers
     most = len(scales.made) + room
     for transfer in list(wanted.values())[:room]:
         scales.make(transfer)
@@ -74,11 +81,11 @@ def transfers_of(
 
 
 class _Scales:
-    """The weight that each node leads, while transfers are chosen."""
+    """The weight that each carrier leads, while transfers are chosen."""
 
     def __init__(self, view: View, shards: Sequence[ShardState]) -> None:
         self.made: list[Transfer] = []
-        self.led = dict.fromkeys(sorted(view.ready), 0.0)
+        self.led = dict.fromkeys(sorted(view.carriers), 0.0)
         self.offers: dict[NodeId, dict[ShardId, list[NodeId]]] = {node: {} for node in self.led}
         """The shards that each node may hand over, the heaviest first, with the nodes that may take them."""
         self._weight = weights(shards)
@@ -86,13 +93,19 @@ class _Scales:
             if shard.leader in self.led:
                 self.led[shard.leader] += self._weight[shard.id]
 
+    def lightest(self, shard: ShardState, nodes: Sequence[NodeId]) -> NodeId:
+        """The node that leads least. A reserved one comes first for the meta shard, and last for any other."""
+        reserved = -math.inf if shard.id == META_SHARD else math.inf
+        return min(nodes, key=lambda node: self.led.get(node, reserved))
+
     def make(self, transfer: Transfer) -> None:
         """Count a transfer as made."""
         shard, source, target = transfer
         if source in self.led:
             self.led[source] -= self._weight[shard]
             self.offers[source].pop(shard, None)
-        self.led[target] += self._weight[shard]
+        if target in self.led:
+            self.led[target] += self._weight[shard]
         self.made.append(transfer)
 
     def spread(self, threshold: float, most: int) -> None:

@@ -17,12 +17,14 @@ PURE. Source: CockroachDB's allocator for the vocabulary; greedy choice is best 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import ACTIVE, Member, machine_count, machines_ever, odd, present
+from shardforge.cluster.processes import RESERVING_PROCESSES
 from shardforge.cluster.usage import ProcessUse
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
@@ -120,6 +122,14 @@ class View:
         self.roomless = frozenset(roomless)
         self.ready = (self.able & sight.alive) - frozenset(full) - self.excluded
         """The nodes that a replica may be moved to."""
+        sizes = Counter(map(self.machine_of, self.able))
+        self.reserved = frozenset(node for node in self._firsts if sizes[node] >= RESERVING_PROCESSES)
+        """The first processes of large machines. Any of them may become the controller, so all are kept free of data.
+
+        They depend on the members alone. So no shard moves because the controller changes or a process starts again.
+        """
+        self.carriers = self.ready - self.reserved or self.ready
+        """The nodes over which data shards are spread."""
         self.observers = frozenset(member.id for member in active if member.observer)
         self.places = _Places(active)
         self._depth = self.places.depth
@@ -250,20 +260,21 @@ def choose(
     count: int,
     held: Mapping[NodeId, int],
     holders: Collection[NodeId] = (),
+    spared: Collection[NodeId] = (),
 ) -> list[NodeId]:
     """The best nodes of other machines, best first: least crowded, then least full, then the lowest id.
 
     A node that holds the shard already is preferred to one as little crowded; one that does not hold it, and is silent,
-    sick or has no room, comes last.
+    sick or has no room, comes last. A `spared` node comes after fuller ones.
     """
     chosen = list(taken)
     machines = {view.machine_of(node) for node in taken}
     left = [node for node in candidates if view.machine_of(node) not in machines]
 
-    def preference(node: NodeId) -> tuple[bool, Crowding, bool, int, NodeId]:
+    def preference(node: NodeId) -> tuple[bool, Crowding, bool, bool, int, NodeId]:
         holds = node in holders
         hopeless = not holds and (node not in view.sight.alive or node in view.roomless | view.excluded)
-        return hopeless, view.crowd(node, chosen), not holds, held.get(node, 0), node
+        return hopeless, view.crowd(node, chosen), not holds, node in spared, held.get(node, 0), node
 
     while left and len(chosen) < len(taken) + count:
         best = min(left, key=preference)
@@ -283,7 +294,8 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     members, factor, homes = shard.members, view.copies_wanted(shard), view.homes(shard)
     voters, holders = voters_of(members), nodes_of(members)
     stay = _stay(view, shard, factor, held)
-    up = stay + choose(view, stay, view.up & homes, factor - len(stay), held, holders)
+    spared = () if shard.id == META_SHARD else view.reserved
+    up = stay + choose(view, stay, view.up & homes, factor - len(stay), held, holders, spared)
     lost = sorted(homes & view.sight.down & holders, key=lambda n: (n not in voters, n))
     lost = view.apart(up + lost)[len(up) : factor]
     voting = up + [node for node in lost if node in voters]

@@ -16,7 +16,7 @@ from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
 from shardforge.cluster.rebalance import Balance, byte_moves, movable, spread_moves, will_hold
-from shardforge.cluster.work import lone_shard, placed_by_work, work_moves
+from shardforge.cluster.work import clearing_moves, lone_shard, placed_by_work, work_moves
 from shardforge.ids import NodeId, ShardId
 
 REST_SECONDS = 60.0
@@ -269,7 +269,7 @@ def _moves(
     room: int,
     now: float,
 ) -> list[Move]:
-    """Moves that begin now, all for one reason: crowded replicas, or else work, or else bytes."""
+    """Moves that begin now, all for one reason: crowded replicas, a reserved process, work, or else bytes."""
     free = movable(view, shards, history.resting())
     if moves := spread_moves(view, free, held, room):
         return moves
@@ -282,7 +282,8 @@ def _moves(
         moves = [Move(shard.id, node, controller) for node in sources if view.suits(shard, node, controller)]
         return moves[:1] if shard in free and controller in view.ready else []
     working = placed_by_work(view, shards, balance.small_bytes)
-    if moves := work_moves(view, working, goals, {shard.id for shard in free}, balance.threshold, room):
+    moves = clearing_moves(view, working, goals, free, held, room)
+    if moves := moves or work_moves(view, working, goals, {shard.id for shard in free}, balance.threshold, room):
         history.spread(moves, now)
         return moves
     taken = {shard.id for shard in working}

@@ -12,6 +12,11 @@ from dataclasses import replace
 from shardforge.config import MIB, Config, join_address, split_address
 from shardforge.config.memory import apportioned
 
+RESERVING_PROCESSES = 6
+"""A machine with this many processes reserves its first one for the controller's work.
+
+All processes ask the controller for timestamps. A smaller machine would lose too large a part of its cores to that.
+"""
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
 WELL_SECONDS = 60.0
@@ -25,7 +30,8 @@ def divided(config: Config, count: int) -> Config:
     """
     config = apportioned(config)
     columns = config.columns.memory
-    cluster = replace(config.cluster, memory=max((config.cluster.memory - columns) // count, MIB) + columns)
+    memory = max((config.cluster.memory - columns) // count, MIB) + columns
+    cluster = replace(config.cluster, memory=memory, processes=count)  # "auto" would be fewer by the divided memory
     storage = replace(
         config.storage,
         block_cache_size=max(config.storage.block_cache_size // count, MIB),

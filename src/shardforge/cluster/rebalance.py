@@ -75,7 +75,7 @@ def spread_moves(view: View, shards: Iterable[ShardState], held: Mapping[NodeId,
 
 
 def _least_crowded(view: View, shard: ShardState, voters: Sequence[NodeId], held: Mapping[NodeId, int]) -> Move | None:
-    targets = view.ready - set(voters)
+    targets = (view.ready if shard.id == META_SHARD else view.carriers) - set(voters)
     best = None
     for source in voters:
         rest = [node for node in voters if node != source]
@@ -98,7 +98,7 @@ def byte_moves(
     room: int,
 ) -> list[Move]:
     """Moves that bring the bytes of nodes nearer to the mean, at most `room` of them; one a shard."""
-    if len(view.ready) <= view.factor or room <= 0:
+    if len(view.carriers) <= view.factor or room <= 0:
         return []
     scales = _Scales(view, shards, held, balance)
     moves: list[Move] = []
@@ -116,7 +116,7 @@ def due_shares(view: View) -> dict[NodeId, float]:
     Of every shard a widest place has `level` replicas or one more, or as many as it has nodes.
     """
     zones: dict[str, list[NodeId]] = {}
-    for node in sorted(view.ready):
+    for node in sorted(view.carriers):
         zones.setdefault(next(iter(view.places[node]), ""), []).append(node)
     counts = [len(nodes) for nodes in zones.values()]
     count = min(view.factor, sum(counts))
@@ -144,7 +144,7 @@ class _Scales:
         balance: Balance,
     ) -> None:
         self._view = view
-        self._held = {node: held.get(node, 0) for node in sorted(view.ready)}
+        self._held = {node: held.get(node, 0) for node in sorted(view.carriers)}
         total = sum(self._held.values())
         self._due = {node: share * total for node, share in due_shares(view).items()}
         self._band = max(balance.threshold * total / len(self._held), float(balance.slack_bytes))

@@ -4,6 +4,7 @@ A shard weighs its requests a second, and a little more, so that idle shards are
 also weighs a share of all the others, because its leader gives their timestamps.
 Small shards are placed by work alone, and so are the loaded ones while some process is busy. The rest is placed by
 bytes (`rebalance.py`). No shard is placed by both, so neither undoes the other's moves.
+Neither gives a shard to a reserved process (`View.reserved`). These keep only a cluster's lone data shard.
 PURE.
 """
 
@@ -56,6 +57,58 @@ def placed_by_work(view: View, shards: Sequence[ShardState], small_bytes: int) -
     return [s for s in shards if s.id == META_SHARD or s.size_bytes < small_bytes or (pressed and s.load > loaded)]
 
 
+def _final_voters(shard: ShardState, goals: Mapping[ShardId, Goal]) -> frozenset[NodeId]:
+    return goals[shard.id].voters if shard.id in goals else frozenset(voters_of(shard.members))
+
+
+def _voted_for(view: View, shards: Sequence[ShardState], goals: Mapping[ShardId, Goal]) -> dict[NodeId, float]:
+    """The weight that each carrier votes for, once what is under way has ended."""
+    weight, work = weights(shards), dict.fromkeys(sorted(view.carriers), 0.0)
+    for shard in shards:
+        if shard.id != META_SHARD:
+            for node in view.carriers & _final_voters(shard, goals):
+                work[node] += weight[shard.id]
+        elif shard.leader in work:
+            work[shard.leader] += weight[shard.id] * view.factor  # as every other shard counts once for each voter
+    return work
+
+
+def clearing_moves(
+    view: View,
+    working: Sequence[ShardState],
+    goals: Mapping[ShardId, Goal],
+    free: Sequence[ShardState],
+    held: Mapping[NodeId, int],
+    room: int,
+) -> list[Move]:
+    """At most `room` moves of `free` shards from reserved processes to others of their machines, the heaviest first.
+
+    One of the `working` shards goes where there is least work, and another where there are fewest bytes. A leader's
+    replica goes last, so that its shard is handed over only once.
+    """
+    if not view.reserved:
+        return []
+    weight, work, full = weights(working), _voted_for(view, working, goals), dict(held)
+    moves: list[Move] = []
+    for shard in sorted(free, key=lambda shard: (-shard.load, shard.id)):
+        if len(moves) >= room:
+            break
+        sources = [] if shard.id == META_SHARD else sorted(view.reserved & voters_of(shard.members))
+        burden = work if shard.id in weight else full
+        ways = [
+            (source == shard.leader, source, burden[target], target)
+            for source in sources
+            for target in view.carriers
+            if view.machine_of(target) == source and view.suits(shard, source, target)
+        ]
+        if ways:
+            _, source, _, target = min(ways)
+            moves.append(Move(shard.id, source, target))
+            work[target] += weight.get(shard.id, 0.0)
+            full[target] += shard.size_bytes
+    return moves
+
+
 def work_moves(
     view: View,
     shards: Sequence[ShardState],
@@ -66,16 +119,13 @@ def work_moves(
 ) -> list[Move]:
     """At most `room` moves of `free` shards, which even out the weight that nodes vote for, and so can lead."""
     weight = weights(shards)
-    work = dict.fromkeys(sorted(view.ready), 0.0)
+    work = _voted_for(view, shards, goals)
     offers: dict[NodeId, list[ShardState]] = {node: [] for node in work}
     for shard in sorted(shards, key=lambda shard: (-weight[shard.id], shard.id)):
-        if shard.id != META_SHARD:
-            for node in view.ready & (goals[shard.id].voters if shard.id in goals else voters_of(shard.members)):
-                work[node] += weight[shard.id]
-                if shard.id in free and node not in shard.arrived and not stays_with_user(view, shard, node):
+        if shard.id != META_SHARD and shard.id in free:
+            for node in view.carriers & _final_voters(shard, goals) - shard.arrived:
+                if not stays_with_user(view, shard, node):
                     offers[node].append(shard)
-        elif shard.leader in work:
-            work[shard.leader] += weight[shard.id] * view.factor  # as every other shard counts once for each voter
     band = threshold * sum(work.values()) / max(1, len(work))
     moves: dict[ShardId, Move] = {}
 
@@ -107,7 +157,7 @@ def stays_with_user(view: View, shard: ShardState, node: NodeId) -> bool:
 def fair_load(view: View, shards: Sequence[ShardState], load_max: float) -> float:
     """The requests a second above which a shard is too large a piece of the cluster's work."""
     total = sum(shard.load for shard in shards if shard.id != META_SHARD)
-    return max(min(LOAD_MIN, load_max), DUES_MAX * total / max(1, len(view.ready)))
+    return max(min(LOAD_MIN, load_max), DUES_MAX * total / max(1, len(view.carriers)))
 
 
 def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> list[ShardState]:
@@ -118,7 +168,7 @@ def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> lis
         leader = shard.leader
         if shard.id == META_SHARD or leader is None or not load_max or shard.load <= fair:
             continue
-        takers = [n for n in view.ready - {leader} if n in shard.members.voters or view.allows(shard, leader, n)]
+        takers = [n for n in view.carriers - {leader} if n in shard.members.voters or view.allows(shard, leader, n)]
         use = view.use_of(leader)
         too_many = shard.load > load_max and lone != (shard, leader)
         too_busy = (

@@ -9,7 +9,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from shardforge.cluster.placement import ShardState, View
+from shardforge.cluster.byhand import scattering
+from shardforge.cluster.placement import ShardState, View, shard_goal
 from shardforge.cluster.plan import History
 from shardforge.cluster.usage import USER_SECONDS, ProcessUse, ShardUse, Usage
 from shardforge.cluster.work import overloaded
@@ -56,6 +57,56 @@ def test_tiny_shards_are_spread_and_then_stay(machines: int, processes: int, sha
         model.tremble(0.03)
         model.round()
     assert model.score.moves + model.score.transfers - steps <= 1
+
+
+@pytest.mark.parametrize("size", [1000, 400 << 20])
+@pytest.mark.parametrize(("machines", "processes", "shards"), [(1, 6, 2), (1, 8, 14), (3, 8, 2), (3, 6, 15)])
+def test_large_machines_keep_their_first_processes_free_whichever_is_the_controller(
+    machines: int, processes: int, shards: int, size: int
+) -> None:
+    model = crammed(machines, processes, shards, 500)
+    model.shards = {n: one._replace(size_bytes=size if n else 1000) for n, one in model.shards.items()}
+    model.run(400)
+    data = [one for one in model.shards.values() if one.id]
+    assert min(node for one in data for node in one.members.voters) > machines
+    assert max(Counter(one.leader for one in data).values()) <= -(-shards // (machines * (processes - 1))) + 1
+    steps = model.score.moves + model.score.transfers
+    for controller in range(machines, 0, -1):
+        model.shards[META.id] = model.shards[META.id]._replace(leader=NodeId(controller))
+        for _ in range(5):
+            model.round()
+    assert model.score.moves + model.score.transfers == steps
+
+
+@pytest.mark.parametrize(("machines", "processes"), [(1, 5), (3, 2), (3, 4)])
+def test_smaller_machines_reserve_no_process(machines: int, processes: int) -> None:
+    seen = crammed(machines, processes, 2, 0).view()
+    assert (seen.reserved, seen.carriers) == (nodes(), seen.ready)
+
+
+def test_the_only_data_shard_stays_with_a_reserved_controller_until_it_is_split() -> None:
+    seen, hot = crammed(3, 8, 1, 0).view(), shard(1, 2, 3, load=9000)
+    assert planned(seen, [META, hot], History()) == ({}, [], [])
+    seen.use = {NodeId(1): ProcessUse(0.8, 0.8)}
+    assert split(seen, hot) == [1]
+    halves = [hot, hot._replace(id=ShardId(2))]
+    assert planned(seen, [META, *halves], History()).moves == [(1, 2, 5), (2, 2, 8)], "the leader's replica goes last"
+
+
+def test_a_reserved_process_gets_data_only_if_no_other_can() -> None:
+    seen, other = crammed(3, 8, 1, 0).view(), shard(4, 5, 6, number=2)
+    assert transfers(seen, META, shard(1, 2, 6), other) == [(1, 1, 6)]
+    assert transfers(seen, META, shard(1, 2, 3), other) == []
+    assert transfers(seen, META, shard(7, 2, 3, load=500)._replace(user=NodeId(2)), other) == []
+    fuller = dict.fromkeys(seen.carriers, 1)
+    assert shard_goal(seen, shard(4, 5), fuller).voters == nodes(4, 5, 6)
+
+
+def test_scattering_clears_the_reserved_processes() -> None:
+    model = crammed(3, 6, 5, 0)
+    moves = scattering(model.view(), list(model.shards.values()), {}).moves
+    assert Counter(move.source for move in moves) == {1: 5, 2: 5, 3: 5}
+    assert sorted(move.target for move in moves) == list(range(4, 19))
 
 
 def test_leaders_are_passed_along_where_two_nodes_share_no_shard() -> None:
