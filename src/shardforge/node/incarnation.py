@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -43,6 +43,7 @@ from shardforge.sql.session.resources.temporary import look_after_orphans
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.shared.logs import Logs
 from shardforge.sql.session.shared.process_ids import ProcessIds
+from shardforge.sql.statistics.examination import Examiner
 from shardforge.sql.statistics.renewal import Renewer
 from shardforge.sql.subscriptions.workers import run_subscriptions
 from shardforge.sql.vectors.indexes import VectorIndexes
@@ -94,8 +95,12 @@ class Incarnation:
         started_us: int,
         budget: Budget,
         machine: NodeId | None,
+        further: Callable[[], Collection[NodeId]],
     ) -> Incarnation:
-        """Wait until a controller admits this node, and load the catalog. `machine`: see `Member`."""
+        """Wait until a controller admits this node, and load the catalog.
+
+        `machine`: see `Member`. `further` gives the processes whose machine this node is.
+        """
         config = apportioned(live.now)
         host, store = services.host, await join_store(services, config)
         host.damaged()  # what was met just now counts from the first statement on
@@ -137,7 +142,8 @@ class Incarnation:
         budget.users["transactions"] = lambda: store.coordinator.memory.used
         budget.users["vectors"] = lambda: vectors.memory
         budget.users["workers"] = lambda: workers.memory
-        instance.renewer = renewer = Renewer(store, catalog, clock, enabled=config.sql.auto_analyze)
+        examiner = Examiner(store, catalog, partial(summarize, instance), further)
+        instance.renewer = renewer = Renewer(store, catalog, clock, examiner, enabled=config.sql.auto_analyze)
         if config.columns.enabled:
             instance.columnar = _columnar(instance, config.columns, store, workers, renewer, machine)
         incarnation = cls(
@@ -145,7 +151,7 @@ class Incarnation:
             instance,
             {
                 "purge": Purger(catalog, store).run(),
-                "statistics": renewer.run(partial(summarize, instance)),
+                "statistics": renewer.run(),
                 "unreadable": tell_unreadable(host, instance, clock),
             },
         )

@@ -121,6 +121,7 @@ class Lifecycle:
             started_us,
             self.budget,
             machine,
+            lambda: [node for node, first in peering.book.machines.items() if first == services.host.node],
         )
         self._live = live
         self._cluster_id = cluster_id

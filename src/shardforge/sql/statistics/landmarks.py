@@ -12,10 +12,10 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 
 
-async def landmarks_in_files(access: ShardClient, table: Table) -> list[bytes]:
-    """The landmarks that the table's leaders find. Raises: DatabaseError."""
+async def landmarks_of(access: ShardClient, table: Table, changed: list[bytes]) -> list[bytes]:
+    """The landmarks that the table's leaders find, and those of its changes. Raises: DatabaseError."""
     found: list[bytes] = []
     for span in IndexSpace(table, table.indexes[0]).whole():
         for _, answer in await access.ask_over([span], LandmarksIn(*span)):
             found += answer.keys
-    return found
+    return found + changed

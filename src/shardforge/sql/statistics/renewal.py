@@ -1,7 +1,7 @@
 """Renews statistics in the background of the controller. The renewers of other processes only count changes.
 
 A table becomes a candidate when a controller begins, when DDL changes it, and when enough of its rows have changed.
-Without candidates the renewer waits for an event.
+Without candidates the renewer waits for an event. It decides and stores, and `examination.py` takes the samples.
 
 Invariants: it takes no table lock and waits for no row lock, so no statement waits for it longer than for one commit.
 It works half of the time at most, and about a fiftieth for tables that change without doubling. A table without
@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
@@ -23,7 +22,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
-from shardforge.scheduler.cleanup import followed_by, undone_by
+from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each, preemptible, yield_point
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
@@ -40,7 +39,8 @@ from shardforge.sql.statistics.differences import (
     have_same_parts,
     is_renewed,
 )
-from shardforge.sql.statistics.landmarks import landmarks_in_files
+from shardforge.sql.statistics.examination import Examiner
+from shardforge.sql.statistics.landmarks import landmarks_of
 from shardforge.sql.statistics.reports import Reports
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
@@ -57,16 +57,12 @@ _FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
 """A table that has not doubled is left alone for this many times as long as its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
-_CHECK_ROWS: Final = 600
-"""The size of the sample that tells whether an earlier controller has left changes behind."""
 _CHECK_FACTOR: Final = 1.3
+"""The noise of the rough count that tells whether an earlier controller has left changes behind."""
 _LOAD_ROWS: Final = 10_000
 _SPARE: Final = 1000
 
 log = logging.getLogger("shardforge.catalog")
-
-Summarize = Callable[[str, Table, Sample], Awaitable[TableStatistics]]
-"""Makes the statistics of a table, in the database of that name, from a sample."""
 
 
 class TableActivity(NamedTuple):
@@ -109,11 +105,12 @@ class _Watch:
 class Renewer:
     """The background work on statistics in one process."""
 
-    def __init__(self, store: Store, catalog: CatalogStore, clock: Clock, *, enabled: bool) -> None:
+    def __init__(self, store: Store, catalog: CatalogStore, clock: Clock, examiner: Examiner, *, enabled: bool) -> None:
         """`enabled`: whether it takes samples. In any case it counts changes and removes what has no table."""
         self._store = store
         self._catalog = catalog
         self._clock = clock
+        self._examiner = examiner
         self._enabled = enabled
         self._changes = ChangeCounts(self._on_alarm)
         self._watches: dict[TablePlace, _Watch] = {}
@@ -146,7 +143,7 @@ class Renewer:
     async def sample_for_analyze(self, transaction: Transaction, database_id: int, table: Table) -> Sample:
         """The sample for an ANALYZE. The table's changes count from here on, if its transaction commits."""
         changed = await self._store.membership.calls.to_controller(ANALYZING, (database_id, table.id))
-        return await Sampler(transaction, table).take(partial(self._landmarks, table, changed))
+        return await Sampler(transaction, table).take(partial(landmarks_of, self._store.client, table, changed))
 
     async def _on_activity(self, _sender: int, _nothing: None) -> dict[int, TableActivity]:
         await self._reports.collect()
@@ -229,17 +226,17 @@ class Renewer:
 
     # ---- rounds ----------------------------------------------------------------------------------
 
-    async def run(self, summarize: Summarize) -> None:
+    async def run(self) -> None:
         """Report changes, and renew whenever this process is the controller, until cancelled."""
         self._store.services.leaders.listen(self._changes)
         try:
             await preemptible(self._track_all())
-            self._store.while_controller(partial(self._control, summarize))
+            self._store.while_controller(self._control)
             await self._reports.run()
         finally:
             self._store.services.leaders.unlisten(self._changes)
 
-    async def _control(self, summarize: Summarize) -> None:
+    async def _control(self) -> None:
         if META_SHARD in self._store.coordinator.frozen:
             return  # nothing can be stored, and tables may only seem to be gone
         self._reports.sums = True
@@ -248,20 +245,20 @@ class Renewer:
         self._places.clear()
         try:
             await preemptible(self._track_all())
-            await self._rounds(summarize)
+            await self._rounds()
         finally:
             self._reports.sums = False
             for memory in (self._changes.tallies, self._candidates, self._unstored):
                 memory.clear()
 
-    async def _rounds(self, summarize: Summarize) -> None:
+    async def _rounds(self) -> None:
         while True:
             if not self._candidates and not self._unstored:
                 self._wanted.clear()
                 self.resting.set()
                 await self._wanted.wait()
             await self._clock.sleep(ROUND_SECONDS)
-            await preemptible(self._round(summarize))
+            await preemptible(self._round())
 
     async def _track_all(self) -> None:
         places = list(self._catalog.statistics)
@@ -270,12 +267,12 @@ class Renewer:
         for place in each(places):
             self._track(place)
 
-    async def _round(self, summarize: Summarize) -> None:
+    async def _round(self) -> None:
         owed, flushed = 0.0, self._now()
         for place in sorted(self._candidates, key=self._catalog.statistics.__contains__):
             yield_point()
             began = self._now()
-            await self._consider(place, summarize)
+            await self._consider(place)
             owed += (self._now() - began) * (1.0 if place in self._catalog.statistics else _FIRST_PAUSE)
             if self._now() - flushed > SAMPLES_APART_SECONDS:
                 await self._flush()
@@ -285,7 +282,7 @@ class Renewer:
                 owed = 0.0
         await self._flush()
 
-    async def _consider(self, place: TablePlace, summarize: Summarize) -> None:
+    async def _consider(self, place: TablePlace) -> None:
         """Sample a candidate, or leave it for a later round, or let it wait for its alarm."""
         table = self._table(place)
         if table is None or not is_renewed(table):
@@ -309,8 +306,8 @@ class Renewer:
         if due and self._is_busy(watch, table, tally, rows, now):
             return
         try:
-            if due or await self._has_other_rows(table, rows):
-                await self._renew(place, table, watch, summarize)
+            if due or await self._has_other_rows(place, table, rows):
+                await self._renew(place, table, watch)
             watch.checked, watch.failures = True, 0
         except Exception as error:  # noqa: BLE001 - one table must not end the work on all others
             self._failed(table, watch, error)
@@ -343,33 +340,24 @@ class Renewer:
 
     # ---- samples ---------------------------------------------------------------------------------
 
-    async def _landmarks(self, table: Table, changed: list[bytes]) -> list[bytes]:
-        return [*await landmarks_in_files(self._store.client, table), *changed]
-
-    async def _sampled(self, take: Callable[[Transaction], Awaitable[Sample]]) -> Sample:
-        transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
-        return await followed_by(take(transaction), transaction.rollback)
-
-    async def _has_other_rows(self, table: Table, rows: float) -> bool:
+    async def _has_other_rows(self, place: TablePlace, table: Table, rows: float) -> bool:
         """Whether a rough count speaks against the statistics."""
-        found = await self._sampled(lambda transaction: Sampler(transaction, table, _CHECK_ROWS).take())
+        found = await self._examiner.examine(place[0], table, None)
         return has_grown(rows * _CHECK_FACTOR, found.rows) or has_grown(found.rows * _CHECK_FACTOR, rows)
 
-    async def _renew(self, place: TablePlace, table: Table, watch: _Watch, summarize: Summarize) -> None:
+    async def _renew(self, place: TablePlace, table: Table, watch: _Watch) -> None:
         tally, began, before = self._changes.of(watch.number), self._now(), self._catalog.statistics.get(place)
-        count, analyses, landmarks = tally.count, tally.analyses, partial(self._landmarks, table, tally.landmarks)
-        sample = await self._sampled(lambda transaction: Sampler(transaction, table).take(landmarks))
+        count, analyses = tally.count, tally.analyses
+        rows, found = await self._examiner.examine(place[0], table, tally.landmarks)
         snapshot = self._catalog.snapshot_of(place[0])
         if snapshot is None:
             return
         old = snapshot.statistics_of(table)
-        # The planner's guess for a table without statistics is safer than "empty", which is soon wrong.
-        found = await summarize(snapshot.database.name, table, sample) if sample.rows or old is not None else None
         if self._watches.get(place) is not watch or tally.analyses != analyses:
             return  # its rows have gone meanwhile, or ANALYZE was faster
-        many = count - tally.sampled > max(sample.rows, _LOAD_ROWS)
-        watch.churns = many and not has_grown(0.0 if old is None else old.rows, sample.rows)
-        watch.sampled, watch.rows, watch.due_since, tally.sampled = table, sample.rows, None, count
+        many = count - tally.sampled > max(rows, _LOAD_ROWS)
+        watch.churns = many and not has_grown(0.0 if old is None else old.rows, rows)
+        watch.sampled, watch.rows, watch.due_since, tally.sampled = table, rows, None, count
         watch.sampled_at = self._now()
         watch.not_before = watch.sampled_at + SAMPLES_APART_SECONDS
         if found is None:

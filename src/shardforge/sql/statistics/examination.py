@@ -1,0 +1,106 @@
+"""Takes the samples that the controller's renewer wants, in another process of its machine where there is one.
+
+Reading and summarizing rows is nearly all the work of renewal, and every statement waits for a busy controller.
+Other machines are not asked: they may be far from the rows, or sick. An examination stores nothing, so one that is
+lost or comes twice does no harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Final, NamedTuple
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.ids import NodeId
+from shardforge.rpc.calls import Method
+from shardforge.rpc.retry import is_unanswered
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.statistics import TableStatistics
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.statistics.landmarks import landmarks_of
+from shardforge.sql.statistics.sampling import Sample, Sampler
+from shardforge.txn.coordinator import Isolation, Transaction
+from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion
+
+_ROUGH_ROWS: Final = 600
+"""The size of the sample for a rough count."""
+
+Summarize = Callable[[str, Table, Sample], Awaitable[TableStatistics]]
+"""Makes the statistics of a table, in the database of that name, from a sample."""
+
+
+class Order(NamedTuple):
+    """The table that is to be examined."""
+
+    database_id: int
+    table_id: int
+    version: int
+    position: int
+    """That of the controller's catalog, which has this version of the table."""
+    changed: list[bytes] | None
+    """The landmarks of the table's changes. None: only a rough count is wanted."""
+
+
+class Finding(NamedTuple):
+    """What a sample says of a table."""
+
+    rows: float
+    statistics: TableStatistics | None = None
+
+
+EXAMINE: Final = Method("statistics.examine", Order, Finding, seconds=300.0, since=ClusterVersion.V0_5)
+
+
+class Examiner:
+    """One process's side of the examinations."""
+
+    def __init__(
+        self, store: Store, catalog: CatalogStore, summarize: Summarize, further: Callable[[], Collection[NodeId]]
+    ) -> None:
+        """`further` gives the further processes of this one's machine."""
+        self._store = store
+        self._catalog = catalog
+        self._summarize = summarize
+        self._further = further
+        self._unanswered = 0
+        """The number of orders that got no answer. After each, the next process is asked."""
+        store.membership.calls.answer(EXAMINE, self._on_order)
+
+    async def examine(self, database_id: int, table: Table, changed: list[bytes] | None) -> Finding:
+        """Have a table examined; see `Order`. Raises DatabaseError, also if the table changes before that begins."""
+        membership, further = self._store.membership, self._further()
+        helpers = sorted(incarnation for incarnation, node in membership.roster.items() if node in further)
+        if not helpers or not membership.calls.are_understood(EXAMINE):
+            return await self._examine_here(database_id, table, changed)
+        order = Order(database_id, table.id, table.version, self._catalog.position, changed)
+        try:
+            return await membership.calls.to_process(helpers[self._unanswered % len(helpers)], EXAMINE, order)
+        except DatabaseError as error:
+            self._unanswered += is_unanswered(error)
+            raise
+
+    async def _on_order(self, _sender: int, order: Order) -> Finding:
+        await self._catalog.reach(order.position)
+        snapshot = self._catalog.snapshot_of(order.database_id)
+        table = None if snapshot is None else snapshot.table_by_id(order.table_id)
+        if table is None or table.version != order.version:
+            raise ConsensusError("the table has changed since its sample was ordered", "40001")
+        return await preemptible(self._examine_here(order.database_id, table, order.changed))
+
+    async def _examine_here(self, database_id: int, table: Table, changed: list[bytes] | None) -> Finding:
+        transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
+        sample = await followed_by(self._sample(transaction, table, changed), transaction.rollback)
+        snapshot = self._catalog.snapshot_of(database_id)
+        # The planner's guess for a table without statistics is safer than "empty", which is soon wrong.
+        if changed is None or snapshot is None or not (sample.rows or snapshot.statistics_of(table) is not None):
+            return Finding(sample.rows)
+        return Finding(sample.rows, await self._summarize(snapshot.database.name, table, sample))
+
+    async def _sample(self, transaction: Transaction, table: Table, changed: list[bytes] | None) -> Sample:
+        if changed is None:
+            return await Sampler(transaction, table, _ROUGH_ROWS).take()
+        return await Sampler(transaction, table).take(partial(landmarks_of, self._store.client, table, changed))
