@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from shardforge.cli.output import EXIT_SUPERSEDED, EXIT_UNUSABLE, explain
 from shardforge.cli.serve import serve
+from shardforge.cluster.processes import RESERVING_PROCESSES
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
@@ -111,7 +112,7 @@ class Child:
         self._node = node
         self._server = node.server
         self._line = line
-        self._links = Links(self._clients)
+        self._links = Links(self._clients, self._is_spared)
         self._intake: Intake | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -132,6 +133,11 @@ class Child:
 
     def _clients(self) -> int:
         return NO_ROOM if self._node.sessions.refusal() else self._server.client_count()
+
+    def _is_spared(self) -> bool:
+        """Whether this is the controller on a large machine, where all processes wait for its timestamps."""
+        node = self._node
+        return node.controller is not None and node.config.cluster.processes_used >= RESERVING_PROCESSES
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work, name="machine")

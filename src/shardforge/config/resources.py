@@ -7,6 +7,10 @@ import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
+PROCESSES_MAX = 64
+PROCESS_BYTES = 512 << 20
+"""With less memory for each, processes would mostly hold copies of the program, the catalog and the plans."""
+
 _CGROUPS = Path("/sys/fs/cgroup")
 _MEMBERSHIP = Path("/proc/self/cgroup")
 _MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
@@ -32,6 +36,14 @@ def memory_bytes(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> in
             if words and words[0].isdigit():  # "max": no limit
                 memory = min(memory, int(words[0]))
     return memory
+
+
+def fitting_processes(cores: int, memory: int) -> int:
+    """How many processes a machine runs by itself: one for two cores, as far as its memory goes.
+
+    The other cores are left to RocksDB's threads, loads and large queries.
+    """
+    return max(1, min(cores // 2, memory // PROCESS_BYTES, PROCESSES_MAX))
 
 
 def _words(file: Path) -> list[str]:

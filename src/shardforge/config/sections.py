@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from shardforge.config import values
 from shardforge.config.login_rules import AUTHENTICATIONS, Rule, checked_rules, rules_in
-from shardforge.config.resources import core_count
+from shardforge.config.resources import PROCESSES_MAX, core_count, fitting_processes, memory_bytes
 from shardforge.config.values import MIB
 
 RESTART: Final = "restart"
@@ -66,9 +66,9 @@ class ClusterConfig:
     data_directory: str = key("./data", values.text, "a folder", "Everything this node keeps.")
     processes: int = key(
         1,
-        lambda v: 0 if v == "auto" else values.integer(0, 64)(v),
-        'an integer from 0 to 64, or "auto"',
-        'How many processes run SQL on this machine, each on a core of its own. 0 or "auto": half of the cores.',
+        lambda v: 0 if v == "auto" else values.integer(0, PROCESSES_MAX)(v),
+        f'an integer from 0 to {PROCESSES_MAX}, or "auto"',
+        'How many processes run SQL on this machine. 0 or "auto": half of the cores, if each gets 512MB of memory.',
     )
     memory: int = key(
         0,
@@ -119,7 +119,7 @@ class ClusterConfig:
     @property
     def processes_used(self) -> int:
         """`processes`, or what it stands for."""
-        return self.processes or max(core_count() // 2, 1)
+        return self.processes or fitting_processes(core_count(), self.memory or memory_bytes())
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 The first process accepts every connection. It hands each client on to the process that has the fewest, as an open
 socket over a *link*: a pair of Unix sockets that the machine's parent process made. Nothing that the client has sent
 was read by then, so TLS, passwords and everything else are as if it had connected there.
+A first process that is *spared* takes a client only if no other one can.
 """
 
 from __future__ import annotations
@@ -64,9 +65,10 @@ class Share:
 class Links:
     """The first process's links to the others."""
 
-    def __init__(self, clients: Callable[[], int]) -> None:
-        """`clients`: how many this process has itself."""
+    def __init__(self, clients: Callable[[], int], is_spared: Callable[[], bool]) -> None:
+        """`clients`: how many this process has itself. `is_spared`: whether it is kept for other work now."""
         self._clients = clients
+        self._is_spared = is_spared
         self._shares: dict[socket.socket, Share] = {}
 
     def add(self, link: socket.socket) -> None:
@@ -102,7 +104,8 @@ class Links:
         now = asyncio.get_running_loop().time()
         willing = [link for link, share in self._shares.items() if not share.hangs(now)]
         link = min(willing, key=lambda one: self._shares[one].clients, default=None)
-        if link is None or self._shares[link].clients > self._clients():
+        own = max(self._clients(), NO_ROOM - 1 if self._is_spared() else 0)
+        if link is None or self._shares[link].clients > own:
             return False
         try:
             socket.send_fds(link, [b"c"], [client.fileno()])

@@ -17,7 +17,7 @@ from shardforge.cli.cluster_tables import nodes
 from shardforge.cluster.members import LEFT, Member, further, superseded
 from shardforge.cluster.processes import WELL_SECONDS, Restarts, divided, settings_of
 from shardforge.config import MIB, Config, ConfigError, load
-from shardforge.config.resources import core_count
+from shardforge.config.resources import core_count, fitting_processes
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.server.handover import NO_ROOM, Intake, Links, Share
@@ -30,8 +30,21 @@ from tests.peers import LOOPS, until
 STARTUP = b"\0\0\0\x08\x04\xd2\x16\x2f"
 
 
+@pytest.mark.parametrize(
+    ("cores", "mib", "processes"),
+    [(1, 8192, 1), (3, 8192, 1), (16, 8192, 8), (64, 2048, 4), (16, 256, 1), (256, 1 << 20, 64)],
+)
+def test_processes_fit_the_cores_and_the_memory(cores: int, mib: int, processes: int) -> None:
+    assert fitting_processes(cores, mib * MIB) == processes
+
+
+def test_each_process_knows_the_number_of_all_although_it_has_only_its_share_of_the_memory() -> None:
+    config = load(flags={("cluster", "processes"): "auto", ("cluster", "memory"): "2GB"})
+    assert settings_of(divided(config, 4), 4, 5435, 5432).cluster.processes_used == 4
+
+
 def test_auto_is_half_of_the_cores() -> None:
-    auto = load(flags={("cluster", "processes"): "auto"}).cluster
+    auto = load(flags={("cluster", "processes"): "auto", ("cluster", "memory"): "64GB"}).cluster
     assert auto.processes_used == max(core_count() // 2, 1)
     assert load(flags={("cluster", "processes"): "3"}).cluster.processes_used == 3
     with pytest.raises(ConfigError, match="expected an integer from 0 to 64"):
@@ -196,7 +209,8 @@ class Machine:
     def __init__(self) -> None:
         self.first, self.second = Process(b"1"), Process(b"2")
         near, far = socket.socketpair()
-        self.links = Links(lambda: len(self.first.clients))
+        self.is_spared = False
+        self.links = Links(lambda: len(self.first.clients), lambda: self.is_spared)
         self.first.listener.hand_on = self.links.hand_on
         self.links.add(near)
         self.intake = Intake(far, self.second.listener.take, lambda: len(self.second.clients))
@@ -252,6 +266,23 @@ async def test_a_process_that_would_refuse_clients_gets_none(loop: str) -> None:
         two.intake._clients = lambda: NO_ROOM
         await until(lambda: share.clients)
         assert [await two.client() for _ in range(3)] == ["1"] * 3
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_a_spared_process_takes_only_the_clients_that_no_other_takes(loop: str) -> None:
+    async with machine() as two:
+        [share] = two.links._shares.values()
+        two.is_spared = True
+        assert [await two.client() for _ in range(3)] == ["2"] * 3
+        assert await two.client(b"SFPEER1\n") == "1", "another node"
+        two.is_spared = False
+        assert await two.client() == "1"
+        two.is_spared, two.intake._clients = True, lambda: NO_ROOM
+        await until(lambda: share.present == NO_ROOM)
+        assert await two.client() == "1"
+        two.intake.close()
+        await until(lambda: not two.links._shares)
+        assert await two.client() == "1"
 
 
 def test_grpc_with_tls_stays_with_the_first_process() -> None:
