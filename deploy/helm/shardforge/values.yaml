@@ -14,6 +14,10 @@ storage:
   size: 20Gi
   className: ""
 
+# The processes of each pod: a number, or auto for half of the cores that the pod may use, if each gets 512Mi of memory.
+# They listen at consecutive ports from 5432 on. Empty: auto, but a release that is upgraded keeps what it has.
+processes: ""
+
 # A node divides its container's limit of memory. Without one, it would count on all memory of the machine.
 resources:
   requests:

@@ -25,11 +25,12 @@ def installed(program: str) -> str:
     return shutil.which(program) or pytest.skip(f"{program} is not installed")
 
 
-def check(program: str, *arguments: object) -> None:
+def check(program: str, *arguments: object) -> str:
     variables = {**os.environ, "PASSWORD": "a", "CLUSTER_KEY": "b"}
     words = [installed(program), *map(str, arguments)]
     done = subprocess.run(words, cwd=DEPLOY, env=variables, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 def queries() -> list[str]:
@@ -50,6 +51,35 @@ def queries() -> list[str]:
 )
 def test_a_file_passes_its_linter(line: str) -> None:
     check(*line.split())
+
+
+LOOKUP = 'lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name'
+PROCESSES = "SHARDFORGE_CLUSTER_PROCESSES"
+
+
+@pytest.mark.parametrize(
+    ("variables", "values", "expected"),
+    [
+        (None, "replicas=3", "auto"),
+        (None, f"env.{PROCESSES}=3", "3"),
+        ({"POD_NAME": "a"}, "replicas=3", "1"),
+        ({PROCESSES: "auto"}, "replicas=3", "auto"),
+        ({PROCESSES: "1"}, "processes=8", "8"),
+    ],
+)
+def test_a_new_release_uses_the_cores_and_an_upgrade_keeps_its_processes(
+    variables: dict[str, str] | None, values: str, expected: str, tmp_path: Path
+) -> None:
+    """`variables` are those of the installed pods. A value stands in for the API server, which would tell them."""
+    chart = Path(shutil.copytree(DEPLOY / "helm" / "shardforge", tmp_path / "chart"))
+    template = chart / "templates" / "statefulset.yaml"
+    if variables is not None:
+        container = {"env": [{"name": name, "value": value} for name, value in variables.items()]}
+        with (chart / "values.yaml").open("a") as file:
+            print("installed:", json.dumps({"spec": {"template": {"spec": {"containers": [container]}}}}), file=file)
+        template.write_text(template.read_text().replace(LOOKUP, ".Values.installed"))
+    rendered = check("helm", "template", chart, "--set", values)
+    assert re.findall(rf'name: {PROCESSES}\s+value: "(.*)"', rendered) == [expected]
 
 
 BEHIND, REMAINING = "shardforge_slot_behind_seconds", "shardforge_slot_remaining_seconds"

@@ -105,6 +105,8 @@ def test_the_manual_leads_to_a_cluster_that_bears_its_routine_work(machines: Mac
     blocks = [block.splitlines() for block in re.findall(r"^```\n(.*?)^```", page, re.DOTALL | re.MULTILINE)]
     install, preparation, [start], [haproxy, check] = blocks
     assert len([*install, *preparation, *[start] * 3, haproxy, check]) <= 10
+    # On two cores each machine runs one process, so the ids of the nodes are known.
+    start = f"taskset -c {','.join(map(str, sorted(os.sched_getaffinity(0))[:2]))} {start}"
     assert [machines.type(line) for line in preparation] == [0] * 4
     nodes = {host: machines.begin(host, f"exec {start}") for host in reversed(NODES)}
     assert machines.type(haproxy) == 0

@@ -46,7 +46,10 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            {{- range $name, $value := .Values.env }}
+            {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+            - name: SHARDFORGE_CLUSTER_PROCESSES
+              value: {{ include "shardforge.processes" (dict "values" .Values "installed" $installed) | quote }}
+            {{- range $name, $value := omit (.Values.env | default dict) "SHARDFORGE_CLUSTER_PROCESSES" }}
             - name: {{ $name }}
               value: {{ $value | quote }}
             {{- end }}
