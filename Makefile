@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -131,6 +131,9 @@ bench-size: $(READY) $(RUNS)/.ready  ## large loads beside a writer, a thousand 
 
 bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and PostgreSQL, with its consistency conditions; about 10 minutes
 	$(RUNS)/bin/python -m bench.tpcc
+
+bench-spread: $(READY) $(RUNS)/.ready  ## TPC-C without shard keys on eight processes, with each one's share of the processor time; about 7 minutes
+	$(RUNS)/bin/python -m bench.tpcc --servers shardforge --processes 8 --no-shard-keys --seconds 300
 
 bench-application: $(READY) $(RUNS)/.ready  ## the queries of ORMs, and job queues, beside PostgreSQL; about 3 minutes
 	$(RUNS)/bin/python -m bench.application

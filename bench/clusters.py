@@ -77,7 +77,7 @@ def three_shardforge(*, metrics: bool = False, start: Callable[..., Running] = s
 
         def whole() -> bool:
             status = status_of(nodes[0])
-            return len(status["nodes"]) == 3 and all(len(shard["voters"]) == 3 for shard in status["shards"])
+            return len(status["nodes"]) >= 3 and all(len(shard["voters"]) == 3 for shard in status["shards"])
 
         await_holds("three nodes, every shard on all", whole)
     except BaseException:

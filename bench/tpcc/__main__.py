@@ -2,10 +2,14 @@
 
     python -m bench.tpcc [--warehouses 2] [--items 100000] [--customers 3000] [--seconds 60] [--terminals 16]
                          [--thinking] [--isolation read_committed] [--servers postgres,shardforge,...] [--dsn URL]
+                         [--no-shard-keys] [--processes 1]
 
 Each server is loaded, warmed up, measured, and asked for the twelve consistency conditions, one after the other, all
 other servers stopped. Without `--thinking` the terminals never pause, which the specification does not allow of a
 published result: figures are for comparison only. `--dsn` measures a server that runs already, and has no such tables.
+
+With `--no-shard-keys` the tables are those of an unchanged application, and the cluster has to spread them by itself.
+Of machines with several `--processes` it prints each one's share of the processor time in the last minute.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 
 import asyncpg
@@ -28,6 +33,7 @@ from bench.tpcc.consistency import broken_conditions
 from bench.tpcc.loading import load
 from bench.tpcc.results import KINDS, Results
 from bench.tpcc.schema import Connection, Scale
+from bench.tpcc.spread import Spread, all_serving, last_minute
 from bench.tpcc.terminals import TERMINALS_A_WAREHOUSE, Load, run
 
 try:
@@ -39,6 +45,15 @@ SERVERS = ("postgres", "shardforge", "postgres-sync", "shardforge-three")
 PEER_OF = {"shardforge": "postgres", "shardforge-three": "postgres-sync"}
 
 
+@dataclass(frozen=True)
+class Setup:
+    """How the tables are made, and the processes of each ShardForge machine."""
+
+    foreign_keys: bool
+    shard_keys: bool
+    processes: int
+
+
 @dataclass
 class Measured:
     """One server's figures."""
@@ -47,6 +62,7 @@ class Measured:
     load_seconds: float
     server_cpu_seconds: float | None
     broken: dict[int, str]
+    spread: Spread | None
 
     @property
     def tpmc_a_core(self) -> float | None:
@@ -69,6 +85,7 @@ class Measured:
             "conditions broken": self.broken,
             "load, s": round(self.load_seconds, 1),
             "client CPU, s": round(results.client_cpu_seconds, 1),
+            "shares of the processes": self.spread and self.spread.shares,
         }
 
 
@@ -78,19 +95,21 @@ def main() -> None:
     scale = Scale(options.warehouses, options.items, options.customers)
     terminals = options.terminals or scale.warehouses * TERMINALS_A_WAREHOUSE
     load_ = Load(options.seconds, terminals, options.warmup, options.thinking, options.isolation, options.seed)
+    setup = Setup(options.foreign_keys, not options.no_shard_keys, options.processes)
     measured: dict[str, Measured] = {}
     if options.dsn:
-        measured["server"] = _measure(options.dsn, [], scale, load_, options.foreign_keys)
+        measured["server"] = _measure(options.dsn, [], scale, load_, setup)
         _print("server", measured["server"])
     else:
         for name in options.servers.split(","):
             if name.startswith("postgres") and postgres_folder() is None:
                 print("PostgreSQL's server programs are not installed: left out")
                 continue
-            measured[name] = _on(name, scale, load_, foreign_keys=options.foreign_keys)
+            measured[name] = _on(name, scale, load_, setup)
             _print(name, measured[name])
     _print_ratios(measured)
-    document = {"scale": str(scale), "load": str(load_)} | {name: found.figures() for name, found in measured.items()}
+    document = {"scale": str(scale), "load": str(load_), "setup": str(setup)}
+    document |= {name: found.figures() for name, found in measured.items()}
     path = results_folder() / "tpcc.json"
     path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
     if any(found.broken or found.results.errors for found in measured.values()):
@@ -114,23 +133,26 @@ def _options() -> argparse.Namespace:
         choices=("read_committed", "repeatable_read", "serializable"),
     )
     parser.add_argument("--foreign-keys", action="store_true", help="have the server check references")
+    parser.add_argument("--no-shard-keys", action="store_true", help="make the tables as for PostgreSQL")
+    parser.add_argument("--processes", type=int, default=1, help="of each ShardForge machine")
     parser.add_argument("--servers", default=",".join(SERVERS))
     parser.add_argument("--dsn", help="postgresql://user@host:port/database")
     parser.add_argument("--seed", type=int, default=1)
     return parser.parse_args()
 
 
-def _on(name: str, scale: Scale, load_: Load, *, foreign_keys: bool) -> Measured:
+def _on(name: str, scale: Scale, load_: Load, setup: Setup) -> Measured:
     """Start a server, or several, measure, and stop."""
+    start = partial(start_shardforge, settings={"SHARDFORGE_CLUSTER_PROCESSES": str(setup.processes)})
     if name in ("postgres", "shardforge"):
-        alone = start_postgres() if name == "postgres" else start_shardforge()
+        alone = start_postgres() if name == "postgres" else start()
         try:
-            return _measure(_url(alone), [alone], scale, load_, foreign_keys)
+            return _measure(_url(alone), [alone], scale, load_, setup)
         finally:
             alone.stop()
-    three = three_postgres() if name == "postgres-sync" else three_shardforge()
+    three = three_postgres() if name == "postgres-sync" else three_shardforge(start=start)
     try:
-        return _measure(_url(three.front), three.members, scale, load_, foreign_keys)
+        return _measure(_url(three.front), three.members, scale, load_, setup)
     finally:
         three.stop()
 
@@ -139,21 +161,26 @@ def _url(server: Running) -> str:
     return f"postgresql://{server.user}@127.0.0.1:{server.port}/shardforge"
 
 
-def _measure(url: str, members: Sequence[Running], scale: Scale, load_: Load, foreign_keys: bool) -> Measured:
+def _measure(url: str, members: Sequence[Running], scale: Scale, load_: Load, setup: Setup) -> Measured:
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_measured(url, members, scale, load_, foreign_keys))
+        return runner.run(_measured(url, members, scale, load_, setup))
 
 
-async def _measured(url: str, members: Sequence[Running], scale: Scale, load_: Load, foreign_keys: bool) -> Measured:
+async def _measured(url: str, members: Sequence[Running], scale: Scale, load_: Load, setup: Setup) -> Measured:
     async def connect() -> Connection:
         return await asyncpg.connect(url)
 
     def cpu_seconds() -> float:
         return sum(member.cpu_seconds() for member in members)
 
+    spreads = setup.processes > 1 and any(member.name == "ShardForge" for member in members)
+    if spreads:
+        await asyncio.to_thread(all_serving, members, setup.processes)
     connection = await connect()
     begun = time.monotonic()
-    constant = await load(connection, scale, Random(load_.seed), foreign_keys=foreign_keys)
+    constant = await load(
+        connection, scale, Random(load_.seed), foreign_keys=setup.foreign_keys, shard_keys=setup.shard_keys
+    )
     load_seconds = time.monotonic() - begun
     loaded_broken = await broken_conditions(connection, scale)
     if loaded_broken:
@@ -161,12 +188,12 @@ async def _measured(url: str, members: Sequence[Running], scale: Scale, load_: L
     running = asyncio.create_task(run(connect, scale, load_, constant))
     await asyncio.sleep(load_.warmup_seconds)
     before = await asyncio.to_thread(cpu_seconds)
-    await asyncio.sleep(load_.seconds)
+    spread = await (last_minute(members, load_.seconds) if spreads else asyncio.sleep(load_.seconds))
     used = await asyncio.to_thread(cpu_seconds) - before
     results = await running
     broken = await broken_conditions(connection, scale)
     await connection.close()
-    return Measured(results, load_seconds, used or None, broken)
+    return Measured(results, load_seconds, used or None, broken, spread)
 
 
 def _print(name: str, measured: Measured) -> None:
@@ -174,6 +201,8 @@ def _print(name: str, measured: Measured) -> None:
     print("\n".join(measured.results.lines()))
     if measured.tpmc_a_core is not None:
         print(f"  servers {measured.server_cpu_seconds:.1f} CPU s; tpmC per core {measured.tpmc_a_core:,.0f}")
+    if measured.spread is not None:
+        print("\n".join(measured.spread.lines()))
     if measured.broken:
         print(f"  CONDITIONS BROKEN: {measured.broken}", flush=True)
     else:

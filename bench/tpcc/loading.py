@@ -13,10 +13,12 @@ _ROWS_A_PIECE = 500
 _NOW = "2026-01-01 00:00:00"
 
 
-async def load(connection: Connection, scale: Scale, random: Random, *, foreign_keys: bool) -> int:
+async def load(
+    connection: Connection, scale: Scale, random: Random, *, foreign_keys: bool, shard_keys: bool = True
+) -> int:
     """Make and fill the tables. Returns the constant of last names that a run must know."""
     values = Values(random)
-    await create_tables(connection, sharded=await takes_shard_keys(connection))
+    await create_tables(connection, sharded=shard_keys and await takes_shard_keys(connection))
     await _copy(connection, "item", _items(values, scale))
     for warehouse in range(1, scale.warehouses + 1):
         await _copy(connection, "warehouse", iter([_warehouse(values, scale, warehouse)]))
