@@ -46,6 +46,8 @@ EXIT_LEFT = 10
 """The node has left its cluster."""
 EXIT_ORPHANED = 11
 RETRY_SECONDS = 0.5
+GATHER_SECONDS = 2.0
+"""How long a first process that runs lets clients wait for the others. Pools that came now would all stay with it."""
 
 log = logging.getLogger("shardforge.machine")
 
@@ -109,12 +111,16 @@ class Child:
 
     def __init__(self, node: Node, line: socket.socket) -> None:
         assert node.server is not None, "started"
+        assert node.server.listener is not None, "started"
         self._node = node
         self._server = node.server
+        self._listener = node.server.listener
         self._line = line
         self._links = Links(self._clients, self._is_spared)
         self._intake: Intake | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        if self._listener.holds_clients:
+            asyncio.get_running_loop().call_later(GATHER_SECONDS, self._listener.release_clients)
 
     def hear(self, kind: bytes, number: int, descriptors: Sequence[int]) -> None:
         """Act on a message of the parent."""
@@ -145,14 +151,15 @@ class Child:
         task.add_done_callback(self._tasks.discard)
 
     def _join(self, link: socket.socket) -> None:
-        listener = self._server.listener
-        assert listener is not None, "started"
+        listener = self._listener
         link.set_inheritable(False)
         if self._node.machine is not None:
             self._intake = Intake(link, listener.take, self._clients)
         else:
             listener.hand_on = self._links.hand_on
             self._links.add(link)
+            if len(self._links) + 1 >= self._node.config.cluster.processes_used:
+                listener.release_clients()
 
     async def _report_exit(self, incarnation: int) -> None:
         assert self._node.services is not None, "started"

@@ -232,7 +232,8 @@ class Node:
         reloader.users.append(self._use_certificates)
         self._use_certificates(reloader.certificates)
         await local.update_format(tcp)
-        self._address.listening = await self.server.listen(self._sockets)
+        hands_on = self._siblings is not None and self.machine is None and config.cluster.processes_used > 1
+        self._address.listening = await self.server.listen(self._sockets, holds_clients=hands_on)
         await self._monitoring.listen(gateway)
         identity = await arrival.identity(known, self._listening_since)
         self._use_key(local.key)

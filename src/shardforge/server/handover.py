@@ -71,6 +71,9 @@ class Links:
         self._is_spared = is_spared
         self._shares: dict[socket.socket, Share] = {}
 
+    def __len__(self) -> int:
+        return len(self._shares)
+
     def add(self, link: socket.socket) -> None:
         """A process is ready for clients."""
         link.setblocking(False)

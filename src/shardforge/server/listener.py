@@ -33,6 +33,8 @@ REFUSAL = b"Esorry, too many clients already\n\0"
 """How PostgreSQL refuses a client before it knows its protocol version."""
 EXHAUSTED_SECONDS = 1.0
 """How long no connection is accepted once the process has no file descriptor left."""
+HELD_SECONDS = 5.0
+"""How long a client waits at most for the other processes of a machine that starts."""
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
 """The bytes that are read of TLS's first message: more than it has as a rule."""
@@ -119,6 +121,9 @@ class Listener:
         self._adoptions: set[asyncio.Task[None]] = set()
         self.takes_clients = True
         """False: only other nodes may connect."""
+        self.holds_clients = False
+        """True: PostgreSQL's clients wait until `release_clients`, because there is nobody to hand them to yet."""
+        self._held: dict[socket.socket, tuple[bytes, asyncio.TimerHandle]] = {}
         self.hand_on: Callable[[socket.socket], bool] | None = None
         """Gives a PostgreSQL client to another process of this machine (`handover.py`); False: it is for this one."""
 
@@ -144,6 +149,12 @@ class Listener:
         else:  # closed meanwhile
             sock.close()
 
+    def release_clients(self) -> None:
+        """Serve the clients that were held, or hand them on, and hold no more."""
+        self.holds_clients = False
+        for sock in list(self._held):
+            self._release(sock)
+
     def close(self) -> None:
         """Accept no more. What has been handed on goes on."""
         loop = asyncio.get_running_loop()
@@ -153,6 +164,8 @@ class Listener:
         self._sockets.clear()
         for sock in list(self._silent):
             self._drop(sock)
+        self.takes_clients = False
+        self.release_clients()
 
     async def abort(self) -> None:
         """End what is being handed on."""
@@ -205,11 +218,23 @@ class Listener:
             return
         except OSError:
             said = b""
+        self._heard(sock)
+        if said and self.holds_clients and is_clients(said) and sock.fileno() < self._clients_end:
+            self._held[sock] = said, asyncio.get_running_loop().call_later(HELD_SECONDS, self._release, sock)
+        else:
+            self._place(sock, said)
+
+    def _release(self, sock: socket.socket) -> None:
+        said, timer = self._held.pop(sock)
+        timer.cancel()
+        self._place(sock, said)
+
+    def _place(self, sock: socket.socket, said: bytes) -> None:
+        """Give a connection to whoever is meant by its first bytes."""
         first = said[:1]
         if not first or not (self.takes_clients or first == b"S"):
-            self._drop(sock)
+            sock.close()
             return
-        self._heard(sock)
         if self.hand_on is not None and is_clients(said) and self.hand_on(sock):
             sock.close()
             return

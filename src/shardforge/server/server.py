@@ -37,10 +37,14 @@ class Server:
         peers.serve(CANCEL, self._on_cancel)
         sessions.cancel_elsewhere = self._cancel_elsewhere
 
-    async def listen(self, sockets: Sequence[socket.socket] = ()) -> tuple[str, int]:
-        """Accept clients, at `sockets` if there are any; returns the address. Raises NetworkError when it is in use."""
+    async def listen(self, sockets: Sequence[socket.socket] = (), *, holds_clients: bool = False) -> tuple[str, int]:
+        """Accept clients, at `sockets` if there are any; returns the address. Raises NetworkError when it is in use.
+
+        `holds_clients`: see `Listener`.
+        """
         host, port = split_address(self._config.cluster.bind_address)
         self.listener = listener = Listener(self._callers, STARTUP_SECONDS_MAX)
+        listener.holds_clients = holds_clients
         try:
             return listener.listen_on(sockets) if sockets else await listener.listen(host, port)
         except OSError as error:

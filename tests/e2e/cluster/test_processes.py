@@ -97,6 +97,23 @@ def one_on_each(machine: ServerProcess) -> tuple[Client, Client]:
     return clients[1], clients[2]
 
 
+@pytest.mark.slow
+def test_the_controller_of_six_processes_takes_no_clients_while_another_process_does(tmp_path: Path) -> None:
+    machine = ServerProcess(tmp_path, arguments=("--processes", "6"))
+    machine.start()
+    with contextlib.ExitStack() as undo:
+        undo.callback(machine.kill)
+
+        def new_home() -> int:
+            return home(machine, undo.enter_context(machine.connect()))
+
+        until(lambda: len(alive(machine)) == 6 and new_home() != 1)
+        assert 1 not in [new_home() for _ in range(20)]
+        client = undo.enter_context(machine.connect())
+        client.execute("CREATE TABLE t AS SELECT g % 7 AS kind FROM generate_series(1, 500) g")
+        until(lambda: client.execute("SELECT n_distinct FROM pg_stats WHERE tablename = 't'").fetchall() == [(7,)])
+
+
 def test_clients_of_two_processes_share_one_database(machine: ServerProcess) -> None:
     one, two = one_on_each(machine)
     with one, two:

@@ -285,6 +285,27 @@ async def test_a_spared_process_takes_only_the_clients_that_no_other_takes(loop:
         assert await two.client() == "1"
 
 
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_clients_of_a_machine_that_starts_wait_for_its_other_processes(loop: str) -> None:
+    async with machine() as two:
+        first = two.first.listener
+        first.holds_clients, first.hand_on, two.is_spared = True, None, True
+        clients = [asyncio.create_task(two.client()) for _ in range(3)]
+        await until(lambda: len(first._held) == 3)
+        assert await two.client(b"SFPEER1\n") == "1", "the other processes join through the first"
+        first.hand_on = two.links.hand_on
+        first.release_clients()
+        assert [*await asyncio.gather(*clients), await two.client()] == ["2"] * 4
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_a_client_does_not_wait_for_ever_for_other_processes(loop: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shardforge.server.listener.HELD_SECONDS", 0.01)
+    async with machine() as two:
+        two.first.listener.holds_clients, two.first.listener.hand_on = True, None
+        assert await two.client() == "1"
+
+
 def test_grpc_with_tls_stays_with_the_first_process() -> None:
     def greeting(protocol: str) -> bytes:
         context = ssl.create_default_context()
