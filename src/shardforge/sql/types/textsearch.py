@@ -76,6 +76,21 @@ def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
     return within_limit(frozen((lexeme, _in_order(found[lexeme])) for lexeme in in_order(found, None)))
 
 
+def vector_of_positions(words: Iterable[tuple[str, int]]) -> TsVector:
+    """The vector of lexemes that come in the order of their positions, all with the weight D. `words` has to yield."""
+    found: MutableMapping[str, tuple[int, ...]] = {}
+    for lexeme, position in words:
+        place = min(position, POSITION_MAX) << 2
+        known = found.get(lexeme)
+        if known is None:
+            if len(found) > FEW:
+                found = roomy(found)
+            found[lexeme] = (place,)
+        elif known[-1] != place and len(known) < PLACES_MAX:
+            found[lexeme] = (*known, place)
+    return within_limit(frozen((lexeme, found[lexeme]) for lexeme in in_order(found)))
+
+
 def distinct_places(places: Iterable[int]) -> tuple[int, ...]:
     """Some hundred places of one lexeme as a vector has them: in order, each position with its highest weight."""
     return _in_order({place >> 2: place & 3 for place in sorted(places)})

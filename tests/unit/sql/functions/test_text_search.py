@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from pathlib import Path
 
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.functions.textsearch.parser import tokens
+from shardforge.sql.functions.textsearch import words
+from shardforge.sql.functions.textsearch.dictionaries import dictionaries
+from shardforge.sql.functions.textsearch.parser import BLANK, tokens
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.session import Session
+from shardforge.sql.types.textsearch_names import TOKENS
 from tests.asynchronous import given_by
 from tests.beside_writers import play as play_with
 from tests.inprocess import failure, run, session_of
@@ -85,6 +89,41 @@ def test_files_for_dictionaries_are_kept_in_the_catalog(tmp_path: Path, monkeypa
         )
 
     play(scenario)
+
+
+def keeping(kinds: set[int]) -> words.Configuration:
+    """A configuration whose lexemes are the tokens of these kinds, in lower case."""
+    return words.Configuration(dict.fromkeys(kinds, dictionaries((("simple", (), ()),))))
+
+
+@pytest.mark.parametrize("left_out", [{BLANK}, {BLANK, 1}, set()], ids=["blanks", "plain words too", "nothing"])
+def test_a_text_has_the_words_of_its_tokens_though_it_is_read_in_pieces(left_out: set[int]) -> None:
+    rng, known = random.Random(1), keeping({kind for kind, _, _ in TOKENS} - left_out)
+    parts = [
+        *"     ..--//~_@:&;#+,'\n²é\u0301\u00a0<>",
+        "a",
+        "Cat",
+        "1",
+        "4.5",
+        "1e5",
+        "com",
+        "http://",
+        "<b c>",
+        "x" * 40,
+    ]
+    for _ in range(1000):
+        text = "".join(rng.choices(parts, k=rng.randint(1, 12)))
+        expected = [token.text.lower() for token in tokens(text) if token.kind in known]
+        assert [found.lexeme for found, _ in words.words(known, text)] == expected, text
+
+
+def test_what_comes_again_is_not_parsed_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    parsed: list[str] = []
+    monkeypatch.setattr(words, "tokens", lambda text: parsed.append(text) or tokens(text))
+    known = keeping({kind for kind, _, _ in TOKENS} - {BLANK})
+    for number in range(10):
+        assert len(list(words.words(known, "the cat, " * number + "and a.org"))) == 2 * number + 2
+    assert parsed == [" a.org", " cat,"]
 
 
 def test_tokens_cover_the_text() -> None:

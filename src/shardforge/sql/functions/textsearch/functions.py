@@ -21,7 +21,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch.joined import weighted
 from shardforge.sql.functions.textsearch.match import matches
-from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, lexemes, words
+from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, words
 from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.textsearch import (
     POSITION_MAX,
@@ -37,6 +37,7 @@ from shardforge.sql.types.textsearch import (
     parse_query,
     read_query,
     vector_of,
+    vector_of_positions,
 )
 from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
 from shardforge.sql.types.values import Array, Jsonb
@@ -66,7 +67,7 @@ def with_configuration(name: str, make: Callable[..., Any], *variants: str) -> N
 
 def to_tsvector(config: Configuration, text: str) -> TsVector:
     """The lexemes of a text."""
-    return vector_of((lexeme, (min(at, POSITION_MAX) << 2,)) for lexeme, at in lexemes(config, text))
+    return vector_of_positions((found.lexeme, at) for found, at in words(config, text) if found.lexeme)
 
 
 _KINDS: Final = ("string", "numeric", "boolean", "key")

@@ -22,6 +22,7 @@ from shardforge.sql.types.textsearch_names import TOKENS
 
 _KINDS: Final = {alias: number for number, alias, _ in TOKENS}
 BLANK: Final = _KINDS["blank"]
+ASCII_WORD: Final = _KINDS["asciiword"]
 _TAG: Final = _KINDS["tag"]
 _TAG_BEGINS: Final = re.compile("<[A-Za-z/:_!?]")
 _DIGIT: Final = re.compile("[0-9]")
@@ -142,7 +143,7 @@ def _kind_of_word(word: str, kinds: tuple[int, int, int]) -> int:
     return kinds[2 if _DIGIT.search(word) else 1]
 
 
-_WORDS: Final = (_KINDS["asciiword"], _KINDS["word"], _KINDS["numword"])
+_WORDS: Final = (ASCII_WORD, _KINDS["word"], _KINDS["numword"])
 _HYPHENATED: Final = (_KINDS["asciihword"], _KINDS["hword"], _KINDS["numhword"])
 _PARTS: Final = (_KINDS["hword_asciipart"], _KINDS["hword_part"], _KINDS["hword_numpart"])
 

@@ -5,12 +5,15 @@ Source: PostgreSQL 15, src/backend/tsearch/ts_parse.c (parsetext).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
-from functools import cache
+from functools import cache, lru_cache
+from itertools import count
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import ROWS, yield_point
+from shardforge.scheduler import sliced
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.textsearch.dictionaries import (
     Dictionaries,
@@ -20,7 +23,7 @@ from shardforge.sql.functions.textsearch.dictionaries import (
     dictionary,
     found_by,
 )
-from shardforge.sql.functions.textsearch.parser import tokens
+from shardforge.sql.functions.textsearch.parser import ASCII_WORD, BLANK, tokens
 from shardforge.sql.types.textsearch import LEXEME_BYTES_MAX
 from shardforge.sql.types.textsearch_names import (
     CONFIGURATIONS,
@@ -32,6 +35,10 @@ from shardforge.sql.types.textsearch_names import (
 )
 
 _BYTES_OF_CHARACTER_MAX: Final = 4
+_PIECE: Final = re.compile(" ?[^ ]++")
+"""What lies between two spaces, with the space before it: a dot or a tilde behind a space begins no path."""
+_REMEMBERED_MAX: Final = 40
+"""The characters of the longest piece whose words are remembered."""
 _CONFIGURATIONS: Final = frozenset(CONFIGURATIONS.values())
 _DICTIONARIES: Final = frozenset(DICTIONARIES.values())
 
@@ -87,17 +94,38 @@ def current(context: EvalContext) -> int:
 
 def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
     """(what a dictionary finds, its position) of each word. Words without a lexeme count, too."""
-    at = 0
-    for count, token in enumerate(tokens(text), 1):
-        if count % ROWS == 0:
+    if len(text) > sliced.SMALL or "<" in text or BLANK in known:
+        return zip(_found_in(known, text), count(1))
+    # Only tags and blanks reach over a space. So each piece has the same words wherever it stands, and most come again.
+    found = (
+        word
+        for piece in each(_PIECE.findall(text))
+        for word in (_remembered(known, piece) if len(piece) <= _REMEMBERED_MAX else _found_in(known, piece))
+    )
+    return zip(found, count(1))
+
+
+@lru_cache(maxsize=1 << 15)
+def _remembered(known: Configuration, piece: str) -> tuple[Found, ...]:
+    """The words of a short piece. Most pieces are one plain word, which needs no parser."""
+    word, responsible = piece.lstrip(" "), known.get(ASCII_WORD)
+    if responsible is None or not (word.isascii() and word.isalpha()):
+        return tuple(_found_in(known, piece))
+    found = responsible.look_up(word)
+    return () if found is None else (found,)
+
+
+def _found_in(known: Configuration, text: str) -> Iterator[Found]:
+    """What the dictionaries find for the tokens of a text."""
+    for number, token in enumerate(tokens(text), 1):
+        if number % ROWS == 0:
             yield_point()
         responsible = known.get(token.kind)
         if responsible is None or _is_too_long(token.text):
             continue
         found = found_by(responsible, token.text)
         if found is not None:
-            at += 1
-            yield found, at
+            yield found
 
 
 def _is_too_long(word: str) -> bool:
@@ -105,8 +133,3 @@ def _is_too_long(word: str) -> bool:
         len(word) * _BYTES_OF_CHARACTER_MAX > LEXEME_BYTES_MAX
         and len(word[: LEXEME_BYTES_MAX + 1].encode()) > LEXEME_BYTES_MAX
     )
-
-
-def lexemes(known: Configuration, text: str) -> Iterator[tuple[str, int]]:
-    """(lexeme, position) of each word that has one."""
-    return ((found.lexeme, at) for found, at in words(known, text) if found.lexeme)
