@@ -202,7 +202,7 @@ def test_a_version_needs_a_drawn_timestamp(timestamp: int) -> None:
 
 CACHE_STEPS = st.lists(
     st.tuples(
-        st.sampled_from(["write", "read", "stale read", "clear"]),
+        st.sampled_from(["write", "write many", "read", "stale read", "clear"]),
         st.sampled_from(KEYS),
         st.integers(1, 20),
         st.none() | st.binary(max_size=40),
@@ -231,6 +231,10 @@ def test_a_cached_version_is_the_newest_one(steps: list[tuple[str, bytes, int, b
                 continue  # the replica applies in commit order unless the key is known
             engine.write([mvcc.put_version(key, timestamp, value)])
             cache.wrote(key, timestamp, value)
+        elif kind == "write many" and timestamp > from_engine(key)[0]:
+            used.add((key, timestamp))
+            engine.write([mvcc.put_version(key, timestamp, value)])
+            cache.wrote_many([(key, timestamp, value)])
         elif kind == "read":
             cache.fill(key, from_engine(key), cache.writes)
             taken[key] = from_engine(key), cache.writes

@@ -11,6 +11,7 @@ The number of items alone decides which it is. So equal sequences are of one cla
 from __future__ import annotations
 
 import gc
+from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import total_ordering
 from heapq import merge
@@ -25,6 +26,8 @@ CHUNK: Final = 512
 """This many items go by between two yields."""
 SHORT: Final = 8 * CHUNK
 """A tuple has this many items at most."""
+SAMPLED: Final = 64
+"""`sorted_keys` chooses the bounds of its parts among one key in so many."""
 RUNS_AGED: Final = 100_000 // SHORT
 """The collector looks through this many sorted runs at once. They are few objects with many items, so it would else
 come to all of them together: 70 ms for a million keys."""
@@ -159,6 +162,35 @@ def in_order(
     """`sorted(items)`. Many items are sorted in runs, which are merged as the result is read."""
     if len(items) <= SHORT:
         return sorted(items, key=key, reverse=descending)
+    return _merged(_sorted_runs(items, key, descending), key, descending)
+
+
+def sorted_keys(keys: Iterable[bytes]) -> Pile[bytes]:
+    """`sorted(keys)` of distinct keys. It yields, and is quicker than `in_order`, which merges key by key.
+
+    Samples of the sorted runs cut all keys into parts of about SHORT, each of which `sorted` merges in one call.
+    """
+    runs = _sorted_runs(keys, None, False)
+    if len(runs) <= 1:
+        return Pile(*runs)
+    result: Pile[bytes] = Pile()
+    try:
+        samples = sorted_keys(chain.from_iterable(run[SAMPLED - 1 :: SAMPLED] for run in runs))
+        starts = [0] * len(runs)
+        for bound in (*samples[:: SHORT // SAMPLED], max(run[-1] for run in runs)):
+            part: list[bytes] = []
+            for number, run in enumerate(runs):
+                start = starts[number]
+                starts[number] = end = bisect_right(run, bound, start)
+                part += run[start:end]
+            result += sorted(part)
+            yield_point()
+    finally:
+        free_later(runs, SHORT)
+    return result
+
+
+def _sorted_runs(items: Iterable[Any], key: Callable[[Any], Any] | None, descending: bool) -> list[list[Any]]:
     left = iter(items)
     runs = []
     while run := sorted(islice(left, SHORT), key=key, reverse=descending):
@@ -166,7 +198,7 @@ def in_order(
         if not len(runs) % RUNS_AGED:
             gc.collect(1)
         yield_point()
-    return _merged(runs, key, descending)
+    return runs
 
 
 def _merged(runs: list[list[Any]], key: Callable[[Any], Any] | None, descending: bool) -> Iterator[Any]:

@@ -75,6 +75,10 @@ class KeyTable(Generic[V]):
         home = self._home(key)
         return home.get(key) if len(home) else None
 
+    def pairs(self, keys: Iterable[bytes]) -> list[tuple[bytes, V]]:
+        """Each of the keys with its value. All of them must be here."""
+        return [(key, self._home(key)[key]) for key in keys]
+
     def has_any(self, keys: Collection[bytes]) -> bool:
         """Whether one of the keys is here."""
         if self._divided is None:

@@ -1,6 +1,6 @@
 """The newest version of hot keys, in memory.
 
-A bounded map beside each replica's engine. `wrote` is called for every version that the replica applies, so
+A bounded map beside each replica's engine. It is told of every version that the replica applies, so
 an entry is always the newest applied version of its key; what is not there is simply read from the
 engine. Two generations stand in for least-recently-used: a hit in the old one moves the entry to the
 young one; when the young ones of all caches that share a `CacheMemory` have filled half of it, they become the
@@ -111,6 +111,16 @@ class NewestCache:
             self._add(key, (timestamp, value))
         else:
             self._add(key, known)
+
+    def wrote_many(self, versions: Iterable[tuple[bytes, int, bytes | None]]) -> None:
+        """Versions (key, timestamp, value) of a large commit were applied. Only keys that are here already get them.
+
+        Most of the others are index entries, which nobody reads by their keys.
+        """
+        self.writes += 1
+        for key, timestamp, value in versions:
+            if key in self.young or key in self.old:
+                self.wrote(key, timestamp, value)
 
     def fill(self, key: bytes, entry: Entry, as_of: int) -> None:
         """Remember what the engine had when `writes` was `as_of`; ignored if versions came since."""

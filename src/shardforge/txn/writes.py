@@ -14,9 +14,9 @@ from sortedcontainers import SortedList
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.budget import Budget
-from shardforge.scheduler.chunks import in_order
+from shardforge.scheduler.chunks import CHUNK, sorted_keys
 from shardforge.scheduler.keytables import KEYS_MAX, KeyTable
-from shardforge.scheduler.yielding import each, free_tree_later, parts, yield_point
+from shardforge.scheduler.yielding import each, free_later, free_tree_later, parts, yield_point
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.hidden import Before, HiddenWrites
 from shardforge.txn.undo_log import Undo, UndoLog
@@ -98,6 +98,7 @@ class WriteBuffer:
         "_memory",
         "_ordered",
         "_size",
+        "_unordered",
         "_views",
         "changes",
         "hidden",
@@ -123,6 +124,9 @@ class WriteBuffer:
         self._granted = FREE_BYTES
         self.undo: UndoLog | None = None
         self._ordered: SortedList | None = None
+        """The keys in order, once a scan has asked for them. It lacks those of `_unordered`."""
+        self._unordered: list[bytes] | None = None
+        """The keys that came since the last scan, if there was one. They are sorted only for the next scan."""
 
     def set(self, key: bytes, value: bytes | None) -> None:
         """Buffer a write; None deletes. Raises QueryError 53200."""
@@ -140,8 +144,8 @@ class WriteBuffer:
         self._size = size
         if self.undo is not None:
             self.undo.recent.append((key, known, before))
-        if self._ordered is not None and not known:
-            self._ordered.add(key)
+        if self._unordered is not None and not known:
+            self._unordered.append(key)
         if self._around or self._views or self.hidden is not None:
             self._remember(key)
         if known and before is None:
@@ -161,12 +165,16 @@ class WriteBuffer:
             self._largest = largest
         values = self.values
         hides = bool(self._around or self._views) or self.hidden is not None
-        if hides or self.undo is not None or self._ordered is not None or values.has_any([key for key, _ in writes]):
+        keys = [key for key, _ in writes]
+        if hides or self.undo is not None or values.has_any(keys):
             for key, value in writes:
                 self.set(key, value)
             return
+        before = len(values)
         for key, value in writes:
             values[key] = value
+        if self._unordered is not None:
+            self._unordered += keys if len(values) - before == len(keys) else list(dict.fromkeys(keys))
         self._size += size
         self.changes += 1
 
@@ -216,7 +224,22 @@ class WriteBuffer:
     def _forget_order(self) -> None:
         if self._ordered is not None and len(self._ordered) > KEYS_MAX:
             free_tree_later(vars(self._ordered))
-        self._ordered = None
+        if self._unordered is not None and len(self._unordered) > KEYS_MAX:
+            free_later(self._unordered)
+        self._ordered = self._unordered = None
+
+    def _in_order(self) -> SortedList:
+        """All keys in order. It yields."""
+        ordered, unordered = self._ordered, self._unordered
+        if ordered is None or unordered is None:
+            ordered = self._ordered = _sorted_list(self.values)
+            self._unordered = []
+            return ordered
+        while unordered:
+            ordered.add(unordered.pop())
+            if unordered and len(unordered) % CHUNK == 0:
+                yield_point()
+        return ordered
 
     def _give_spare(self) -> None:
         spare = self._granted - max(FREE_BYTES, self._size)
@@ -253,8 +276,14 @@ class WriteBuffer:
 
     def _set_back(self, key: bytes, existed: bool, value: bytes | None) -> None:
         self.changes += 1
-        if self._ordered is not None and existed != (key in self.values):
-            (self._ordered.add if existed else self._ordered.remove)(key)
+        ordered, unordered = self._ordered, self._unordered
+        if ordered is not None and unordered is not None and existed != (key in self.values):
+            if existed:
+                unordered.append(key)
+            elif not unordered:
+                ordered.remove(key)
+            elif unordered.pop() != key:  # as a rule, the newest key is the first to be taken back
+                self._forget_order()
         if existed:
             self.values[key] = value
         else:
@@ -264,9 +293,7 @@ class WriteBuffer:
         """The writes on keys of [start, end) that the statement sees, in order. None is made until all are read."""
         if not self.values:
             return
-        if self._ordered is None:
-            self._ordered = _sorted_list(self.values)
-        for key in self._ordered.irange(start, end, (True, False)):
+        for key in self._in_order().irange(start, end, (True, False)):
             seen, value = self.seen(key)
             if seen:
                 yield key, value
@@ -343,7 +370,7 @@ class WriteBuffer:
 
 
 def _sorted_list(keys: Collection[bytes]) -> SortedList:
-    left = iter(in_order(keys))
+    left = iter(sorted_keys(keys))
     made = SortedList(islice(left, KEYS_MAX))
     for key in left:  # `update` would sort them all again, in one call
         made.add(key)

@@ -20,6 +20,7 @@ from shardforge.config.sections import SYSTEM
 from shardforge.node import lifecycle
 from shardforge.shard.client import client
 from shardforge.shard.leader import reclaim
+from shardforge.shard.leader.resolution import KEYS_A_STEP
 from shardforge.shard.oracle import authority
 from shardforge.sql import pgdata
 from shardforge.txn import commit
@@ -301,6 +302,7 @@ QUOTED = [
     ("design/sickness.md", "explains | {} ms |", sickness.PAUSE_MS),
     ("design/sickness.md", "| {} ms a second |", sickness.CORE_WAIT_MS),
     ("design/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
+    ("design/transactions.md", "versions {} keys at a time", KEYS_A_STEP),
     ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
 ]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from decimal import Decimal
 from typing import Any
 from unittest.mock import patch
@@ -9,6 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.scheduler import yielding
+from shardforge.scheduler.chunks import SHORT, sorted_keys
 from shardforge.server.pgwire import backend, output
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
@@ -58,6 +60,15 @@ def test_what_compares_slowly_is_sorted_in_smaller_portions(pacer: Counting) -> 
     order = list(order_of([Descending(number) for number in range(COUNT)]))
     assert order == list(range(COUNT))[::-1]
     assert pacer.yields >= COUNT // SLOW_AT_ONCE + COUNT // yielding.ROWS
+
+
+@pytest.mark.parametrize("count", [0, 1, SHORT, SHORT + 1, 5 * SHORT + 7])
+@pytest.mark.parametrize("order", ["ascending", "descending", "random"])
+def test_many_keys_are_sorted_in_parts(pacer: Counting, count: int, order: str) -> None:
+    expected = [b"%06d" % number for number in range(count)]
+    keys = random.Random(count).sample(expected, count) if order == "random" else expected
+    assert sorted_keys(keys[::-1] if order == "descending" else keys) == expected
+    assert pacer.yields >= 2 * (count // SHORT) - 1
 
 
 def test_a_long_condition_as_text(pacer: Counting) -> None:

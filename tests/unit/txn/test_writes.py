@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from dataclasses import replace
 from pathlib import Path
 
@@ -79,6 +80,26 @@ def test_what_is_undone_is_given_back() -> None:
         writes.undo_to(position)
         assert memory.used == 0
     assert dict(writes.values.items()) == {b"a": b"kept"}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_scan_finds_the_writes_in_order_whenever_it_comes(seed: int) -> None:
+    rng, writes = random.Random(seed), WriteBuffer(WriteMemory(64 * MIB))
+    savepoints: list[int] = []
+    for step in range(200):
+        key, choice = b"%d" % rng.randrange(300), rng.random()
+        if choice < 0.3:
+            writes.set(key, rng.choice([None, b"row"]))
+        elif choice < 0.5:
+            writes.set_all([(b"%d" % rng.randrange(int(key), int(key) + 5), b"entry") for _ in range(3)])
+        elif choice < 0.6 and step > 50:
+            savepoints.append(writes.position())
+        elif choice < 0.7 and savepoints:
+            writes.undo_to(savepoints.pop())
+        elif choice < 0.75 and not savepoints:
+            writes.restore((key, key not in writes.values, b"earlier"))
+        elif choice < 0.9:
+            assert list(writes.in_span(b"", b"z")) == sorted(writes.values.items())
 
 
 def test_large_values_count_whole_and_what_is_written_again_counts_once() -> None:

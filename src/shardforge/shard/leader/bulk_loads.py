@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import StorageError, serialization_failure
 from shardforge.ids import INFINITY, Timestamp, TxnId
-from shardforge.scheduler.chunks import Pile, in_order
+from shardforge.scheduler.chunks import Pile, sorted_keys
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
@@ -140,7 +140,7 @@ def _large_commit(holder: Holder) -> PendingCommit:
     """A pending commit of many keys that no scan has to sort. It yields."""
     if holder.written is not None:
         holder.written.add(holder.streamed or ())
-    keys = Pile(in_order(holder.streamed or ()) if holder.written is None else ())
+    keys = sorted_keys((holder.streamed or ()) if holder.written is None else ())
     commit = PendingCommit(holder.txn, Timestamp(0), keys, keys if holder.loaded is None else None)
     commit.spans = holder.written
     if holder.loaded is None:

@@ -16,8 +16,8 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Outcome, Resolve
 
-KEYS_A_STEP = 125
-"""Applying so many takes some milliseconds: each is read, removed and written."""
+KEYS_A_STEP = 500
+"""Applying so many takes some milliseconds: each is read, removed and written. Each step also costs a sync."""
 BYTES_A_STEP = 2 << 20
 """A step has fewer keys where their values are large."""
 

@@ -246,8 +246,11 @@ class StateMachine:
             self.gaps.clear()
         if application.versions:
             self.gaps.wrote(application.versions)
-        for key, timestamp, value in application.versions:
-            self.cache.wrote(key, timestamp, value)
+        if application.is_bulk:
+            self.cache.wrote_many(application.versions)
+        else:
+            for key, timestamp, value in application.versions:
+                self.cache.wrote(key, timestamp, value)
         for key, target in application.assembled:
             self.cache.forget((key,))
             self.engine.end_ahead(target)

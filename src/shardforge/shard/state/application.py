@@ -71,6 +71,7 @@ _encoder = msgspec.msgpack.Encoder()
 ABSORBED_KEPT = 100
 """A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
 RESOLVED_BYTES_MANY = 4096
+RESOLVED_KEYS_MANY = 100
 REFUSED_KEPT = 100_000
 """The applied state names the refused ones among so many commands of Runs."""
 
@@ -130,6 +131,8 @@ class Application:
         """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
         self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
+        self.is_bulk = False
+        """Whether `versions` are a step of a large commit, whose keys would push the hot ones out of the cache."""
         self.ahead: list[Fragment] = []
         """The fragments that the engine may write ahead."""
         self.assembled: list[tuple[bytes, bytes]] = []
@@ -226,6 +229,7 @@ class Application:
     def _resolve(self, command: Resolve | Link) -> Outcome:
         before = self.promised
         self._resolve_intents(command)
+        self.is_bulk = self.is_bulk or len(command.keys) > RESOLVED_KEYS_MANY
         if before - self.promised >= RESOLVED_BYTES_MANY:  # fewer are mostly removed before they reach a file
             self.removed.append([mvcc.put_intent(key, None)[0] for key in command.keys])
         return Outcome.APPLIED
@@ -238,6 +242,7 @@ class Application:
             if command.timestamp:
                 self._put_versions([(key, values[key]) for key in command.keys], command.timestamp)
             return
+        writes: list[KeyValue] = []
         for key in command.keys:
             data = self._intents.get(key) if key in self._intents else mvcc.intent(self._reader, key)
             if data is None:
@@ -253,8 +258,10 @@ class Application:
                 if command.timestamp:
                     self.files.append(Ingest(0, name, name, found.pieces))
                 self.batch += [mvcc.put_piece(name, number, None) for number in range(found.pieces)]
-            elif command.timestamp:
-                self._put_versions(((key, found.value),), command.timestamp)
+            else:
+                writes.append((key, found.value))
+        if command.timestamp:  # behind all removals, because the engine is quickest with keys that follow each other
+            self._put_versions(writes, command.timestamp)
 
     def _forget(self, command: Forget) -> Outcome:
         self._records[command.anchor, command.txn] = None

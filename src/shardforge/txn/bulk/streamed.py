@@ -8,14 +8,14 @@ from the leaders. They outlive a leader as its locks do, by the reclaim.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, takes_long
 from shardforge.shard.calls.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
@@ -69,18 +69,19 @@ class Streamed:
         self._unwritten.clear()
 
     async def add(self, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
-        """Make the writes intents. It yields. Raises 57P03, 53100, 40001."""
-        while writes:
-            shards: defaultdict[Shard, list[KeyValue]] = defaultdict(Pile)
-            for write in each(writes):
-                shards[self._client.router.shard_of(write[0])].append(write)
-            writes = Pile()
-            for shard, found in shards.items():
-                cuts = (found[start : start + WRITES_A_CALL] for start in range(0, len(found), WRITES_A_CALL))
-                pieces = chain.from_iterable(map(chunks, cuts))
-                while some := list(islice(pieces, CALLS_UNDER_WAY)):
-                    if not await self.send(transaction, shard, some):
-                        writes.extend(chain.from_iterable(some))
+        """Make the writes intents. It yields. Raises 57P03, 53100, 40001.
+
+        They must be in key order, in which the engine takes them fastest. So each shard's writes lie together.
+        """
+        sent = 0
+        while sent < len(writes):
+            ahead = writes[sent : sent + CALLS_UNDER_WAY * WRITES_A_CALL]
+            shard, _, end = self._client.router.part(ahead[0][0], ahead[-1][0] + b"\x00")
+            own = ahead[: bisect_left(ahead, end, key=itemgetter(0))]
+            cuts = (own[start : start + WRITES_A_CALL] for start in range(0, len(own), WRITES_A_CALL))
+            pieces = list(islice(chain.from_iterable(map(chunks, cuts)), CALLS_UNDER_WAY))
+            if await self.send(transaction, shard, pieces):
+                sent += sum(map(len, pieces))
 
     async def retract(self, transaction: Transaction, keys: Sequence[bytes]) -> None:
         """Remove the intents that it may have on a few keys. Raises as `add`."""

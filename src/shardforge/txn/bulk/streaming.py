@@ -8,11 +8,12 @@ then, so a transaction can go on from a savepoint after a statement has failed o
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
-from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.chunks import Pile, sorted_keys
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import each, takes_long, yield_point
+from shardforge.scheduler.yielding import each, parts, takes_long, yield_point
 from shardforge.shard.state.command import KeyValue
 from shardforge.shard.state.descriptor import META_START
 from shardforge.storage.spill import SpillSpace
@@ -36,12 +37,16 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
     undo, space = None if everything else transaction.writes.undo, coordinator.memory.spill
     if undo is not None and space.lacks_space():
         return
-    writes: list[KeyValue] = Pile()
-    for some in transaction.writes.values.parts():
-        writes.extend(write for write in each(some.items()) if everything or write[0] < META_START)
-    if not writes:
+    values = transaction.writes.values
+    keys = sorted_keys(values)
+    if not everything:
+        del keys[bisect_left(keys, META_START) :]
+    if not keys:
         return
     takes_long()
+    writes: list[KeyValue] = Pile()
+    for some in parts(keys):
+        writes += values.pairs(some)
     for hidden in () if everything else transaction.writes.all_hidden():
         await _spill_hidden(transaction, hidden, space)
     if undo is not None:
