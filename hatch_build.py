@@ -33,7 +33,7 @@ PACKAGE: Final = "shardforge"
 COMPILED: Final = {
     "": "ids",
     "adapters": "blocking clock",
-    "encoding": "colocated_keys integer_keys json_texts keys",
+    "encoding": "colocated_keys integer_keys json_texts keys term_keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats sessions statement_log",

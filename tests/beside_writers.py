@@ -80,8 +80,8 @@ async def indexes_agree(node: Node, session: Session, name: str = "t") -> None:
     decoded = {key: writer.decode(value) for key, value in rows.items()}
     assert all(writer.row_key(row) == key for key, row in decoded.items())
     for index, found in zip(writer.indexes, entries, strict=True):
-        made = [(index.entry(row, ddl.ctx.execution), key) for key, row in decoded.items()]
-        assert found == {entry.key: key for entry, key in made if entry is not None}
+        made = [(index.old_entries(row, ddl.ctx.execution), key) for key, row in decoded.items()]
+        assert found == {entry.key: key for own, key in made for entry in own}
     await session.rollback()
 
 

@@ -107,7 +107,7 @@ def _numeric(value: Decimal) -> bytes:
     return b"\x02" + magnitude.translate(_COMPLEMENT) if sign else b"\x04" + magnitude
 
 
-def _bytes(value: bytes) -> bytes:
+def bytea_payload(value: bytes) -> bytes:
     """Zero bytes escaped, so that the terminator is below every continuation."""
     if len(value) > PIECE:
         return sliced.joined([*[_escaped(piece) for piece in sliced.slices(value, PIECE)], b"\x00\x00"])
@@ -120,7 +120,7 @@ def _escaped(value: bytes) -> bytes:
 
 def _text(value: str) -> bytes:
     if len(value) > PIECE:
-        return _bytes(sliced.encoded(value))
+        return bytea_payload(sliced.encoded(value))
     return value.encode().replace(b"\x00", b"\x00\xff") + b"\x00\x00"
 
 
@@ -215,7 +215,7 @@ _PAYLOADS: Final[dict[str, Encode]] = {
     "hstore": _hstore,
     "tsvector": _tsvector,
     "jsonb": _jsonb,
-    "bytea": _bytes,
+    "bytea": bytea_payload,
     "date": _int,
     "time": _int,
     "timetz": _timetz,
@@ -422,7 +422,8 @@ _INT64_MIN: Final = Decimal(-(1 << 63))
 _INT64_MAX: Final = Decimal((1 << 63) - 1)
 
 
-def _hash16_of(encoded: bytes) -> int:
+def hash16_of_input(encoded: bytes) -> int:
+    """The 16-bit hash of what `hash_input` has made."""
     return ((zlib.crc32(encoded) * _SPREAD) & 0xFFFF_FFFF) >> 16
 
 
@@ -456,12 +457,12 @@ _kept_hash_input: Final = lru_cache(maxsize=1024)(hash_input)
 def hasher(oids: Sequence[int]) -> Callable[[Sequence[Any]], int]:
     """A function from values to their 16-bit hash; its top six bits are the bucket."""
     encode = hash_input(oids)
-    return lambda values: _hash16_of(encode(values))
+    return lambda values: hash16_of_input(encode(values))
 
 
 def hash16_of(values: Sequence[Any], oids: Sequence[int]) -> int:
     """The frozen 16-bit hash of values, as in the keys of tables with a shard key."""
-    return _hash16_of(_kept_hash_input(tuple(oids))(values))
+    return hash16_of_input(_kept_hash_input(tuple(oids))(values))
 
 
 def bucket_of(values: Sequence[Any], oids: Sequence[int]) -> int:
@@ -507,7 +508,7 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
     Equal values of different integer types (and numeric) give the same prefix, so that tables meet.
     """
     canonical = _kept_hash_input(tuple(oids))(shard_key)
-    return b"g" + _hash16_of(canonical).to_bytes(2, "big") + canonical
+    return b"g" + hash16_of_input(canonical).to_bytes(2, "big") + canonical
 
 
 def commit_key_prefix(bucket: int) -> bytes:

@@ -26,6 +26,7 @@ from shardforge.encoding import keys
 from shardforge.encoding.colocated_keys import ColocatedKeys
 from shardforge.encoding.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
 from shardforge.encoding.storedtypes import kind_of
+from shardforge.encoding.term_keys import TermKeys
 from shardforge.errors import unsupported
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
@@ -171,6 +172,18 @@ class IndexSpace:
     def plural_key(self) -> Callable[[Values, Values], bytes]:
         """(index values followed by the primary key's, shard key values) -> any other entry's key."""
         return self._entry_encoder(with_primary=True)
+
+    def term_keys(self, number: int) -> TermKeys:
+        """The encoder of an inverted index's entries for its column with this number. It needs `primary_suffix`."""
+        return TermKeys(self._prefixes((), None), number)
+
+    @cached_property
+    def primary_suffix(self) -> keys.KeyEncoder:
+        """The primary key's values -> the bytes with which a `plural_key` ends."""
+        encode, keyed, own = keys.key_encoder(self._primary), self._keyed, len(self.columns)
+        if keyed is None:
+            return encode
+        return lambda values: encode(keyed([*[None] * own, *values])[own:])
 
     def _entry_encoder(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         encode, keyed = self._encoder_of_keyed(with_primary=with_primary), self._keyed

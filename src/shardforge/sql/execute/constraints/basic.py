@@ -80,6 +80,16 @@ class RowRules:
         self.shown_above: Callable[[Row, Any], str] | None = None
         """How a row is shown where the statement names a table above this one."""
 
+    def of_update(self, named: frozenset[int]) -> RowRules:
+        """The rules for updated rows. They compute only the generated columns among `named`, as PostgreSQL does."""
+        if not self._generated:
+            return self
+        rules = RowRules(self._change, self._writer)
+        offsets = {offset for attnum, offset in self._writer.position.items() if attnum in named}
+        rules.shown_above = self.shown_above
+        rules._generated = [(offset, value) for offset, value in self._generated if offset in offsets]
+        return rules
+
     def completed(self, row: Row, ctx: Any) -> Row:
         """`computed`, and then `check`."""
         if self._generated or self._domains:
@@ -163,6 +173,10 @@ class PartitionRules(RowRules):
     def __init__(self, change: TableChange, writer: RowWriter, route: Callable[[Row, Any], Any]) -> None:
         super().__init__(change, writer)
         self._route = route
+
+    def of_update(self, named: frozenset[int]) -> RowRules:
+        """These rules themselves. A partition may have generated columns and triggers of its own."""
+        return self
 
     def completed(self, row: Row, ctx: Any) -> Row:
         """Compute the row's generated columns and check it, by the rules of its partition."""

@@ -27,7 +27,7 @@ class InsertLocks:
         self._target = target
         self._numbered = numbered
         # An index's expression might fail, which it must not do before its turn.
-        self._unique = [one for one in target.writer.indexes if one.index.unique and not one.depends_on_all]
+        self._unique = [one for one in target.writer.indexes if one.index.unique and not one.is_computed]
         self._sequence = _sequence_of_key(statement, target)
 
     async def ask_with_serial(self, given: Row, run: Run) -> None:

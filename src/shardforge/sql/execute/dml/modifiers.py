@@ -60,6 +60,7 @@ class Modifier:
         self.has_statement_triggers = target.triggers is not None and target.triggers.of_statements
         self._policies, self._options = tests
         self._columns: Columns = None
+        self._rules = target.rules
 
     async def begin(self, run: Run) -> None:
         """Fire the BEFORE STATEMENT triggers."""
@@ -73,7 +74,7 @@ class Modifier:
 
     async def completed(self, rows: Sequence[Row], run: Run) -> list[Row]:
         """The rows with their generated columns. Raises: 42501, 23502, 23514; `run.failed` is then a row's offset."""
-        rules = self.target.rules
+        rules = self._rules
         made: list[Row] = []
         step = rules.completed if self._policies is None else rules.computed
         try:
@@ -151,7 +152,8 @@ class Updater(Modifier):
     def assign(self, columns: frozenset[int]) -> None:
         """The statement sets these columns too."""
         self.assigned |= columns
-        self._columns = self.target.affected(self.assigned).named
+        self._columns = named = self.target.affected(self.assigned).named
+        self._rules = self.target.rules.of_update(named)
 
     async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
         """Each change with the row that it has stored; that is None where a trigger has skipped it."""

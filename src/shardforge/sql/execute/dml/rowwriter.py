@@ -11,12 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row
@@ -26,6 +27,9 @@ from shardforge.sql.plan.table_forms import codec_of, space_of
 from shardforge.sql.types.collation.values import keys_in
 from shardforge.sql.types.tid import Tid, tid_of
 from shardforge.storage.rows.rowcodec import RowCodec
+
+_PLAIN: Final = frozenset({str, int, bytes})
+"""The classes of values that are the same in every respect if they are equal."""
 
 
 class Entry(NamedTuple):
@@ -94,10 +98,11 @@ class IndexWriter:
     ) -> None:
         self.index = index
         self.space = space_of(table, index)
-        self.columns = frozenset(part.column_id for part in index.columns if part.column_id)
-        """Plain columns of the index."""
-        self.depends_on_all = predicate is not None or any(e is not None for e in expressions)
-        """Whether a change of any column may change the entry."""
+        self.is_computed = predicate is not None or any(e is not None for e in expressions)
+        """Whether the index has expressions or a predicate, which may fail."""
+        self.columns = _inputs(index, position, layout, [predicate, *expressions])
+        """The columns from which a row's entries follow, besides those of its key."""
+        self._offsets = [position[attnum] for attnum in sorted(self.columns)]
         types = {column.id: column.type_oid for column in table.columns}
         self.types = [types.get(part.column_id, part.type_oid) for part in index.columns]
         """The types of the indexed values."""
@@ -116,6 +121,7 @@ class IndexWriter:
         self.inverted = index.inverted
         """Whether a row has an entry for each term of its values, and not one for all of them."""
         self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)] if self.inverted else []
+        self._term_keys = [self.space.term_keys(number) for number in range(len(self._terms))]
 
     def _reader(
         self,
@@ -151,39 +157,87 @@ class IndexWriter:
 
     def old_entries(self, row: Row, ctx: Any) -> Sequence[Entry]:
         """The entries that a stored row may have, and that are removed with it."""
-        if not self.inverted:
-            entry = self.entry(row, ctx)
-            return () if entry is None else (entry,)
+        if self.inverted:
+            return [Entry(key, unique=False) for key in self._keys_of_terms(row, ctx)]
+        entry = self.entry(row, ctx)
+        return () if entry is None else (entry,)
+
+    def _keys_of_terms(self, row: Row, ctx: Any) -> list[bytes]:
+        """The keys of the row's entries in an inverted index."""
+        keys: list[bytes] = []
         if self._predicate is not None and not self._predicate(row, ctx):
-            return ()
+            return keys
         yield_point()  # a row may have thousands of terms
-        key, own, shard = self.space.plural_key, self._primary(row), self.shard(row)
-        return [
-            Entry(key([number, term, *own], shard), unique=False)
-            for number, (value, terms) in enumerate(zip(self._values(row, ctx), self._terms, strict=True))
-            if value is not None
-            for term in dict.fromkeys(terms(value))
-        ]
+        primary: bytes = self.space.primary_suffix(self._primary(row))
+        for number, value in enumerate(self._values(row, ctx)):
+            if value is not None:
+                keys += self._term_keys[number].keys(dict.fromkeys(self._terms[number](value)), primary)
+        return keys
+
+    def changed_entries(self, old: Row, new: Row, ctx: Any) -> tuple[Sequence[Entry], Sequence[Entry]]:
+        """The entries that go and those that come when a row is updated and keeps its key."""
+        if self._has_same_inputs(old, new):
+            return (), ()
+        if not self.inverted or self._delete_only:
+            before, after = self.old_entries(old, ctx), self.entries(new, ctx)
+            return ((), ()) if before == after else (before, after)
+        had, has = self._keys_of_terms(old, ctx), self._keys_of_terms(new, ctx)
+        return _entries_without(had, has), _entries_without(has, had)
+
+    def _has_same_inputs(self, old: Row, new: Row) -> bool:
+        """Whether two rows surely have the same values in `columns`.
+
+        Equality is enough only for texts and integers. An expression can tell 1.0 from 1.00, and 0.0 from -0.0.
+        """
+        for offset in self._offsets:
+            before, after = old[offset], new[offset]
+            if before is not after and not (type(before) in _PLAIN and type(after) is type(before) and before == after):
+                return False
+        return True
 
     def add_entries(self, rows: Sequence[Row], keys: Sequence[bytes], ctx: Any, new: RowWrites) -> None:
         """Add the entries of new rows, which have these keys."""
-        for offset, row in enumerate(rows):
-            for entry in self.entries(row, ctx):
-                new.writes.append((entry.key, keys[offset]))
-                if entry.unique:
-                    new.unique.append(entry.key)
+        if not self._delete_only:
+            for offset, row in enumerate(rows):
+                self._add(row, keys[offset], ctx, new)
 
     def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:
         """Add the deletions of the entries that stored rows may have."""
         for row in rows:
-            for entry in self.old_entries(row, ctx):
-                gone.writes.append((entry.key, None))
-                if entry.unique:
-                    gone.unique.append(entry.key)
+            self._add(row, None, ctx, gone)
+
+    def _add(self, row: Row, value: bytes | None, ctx: Any, into: RowWrites) -> None:
+        """Add a write of `value` under each of the row's entries."""
+        writes = into.writes
+        if self.inverted:
+            for key in self._keys_of_terms(row, ctx):
+                writes.append((key, value))
+            return
+        entry = self.entry(row, ctx)
+        if entry is not None:
+            writes.append((entry.key, value))
+            if entry.unique:
+                into.unique.append(entry.key)
 
     def values(self, row: Row, ctx: Any) -> Sequence[Any]:
         """The indexed values of a row, for messages."""
         return self._shown(row, ctx)  # type: ignore[no-any-return]
+
+
+def _inputs(
+    index: Index, position: Mapping[int, int], layout: Mapping[ColumnId, int], expressions: list[Expression | None]
+) -> frozenset[int]:
+    """The index's plain columns, and those that its expressions and its predicate read."""
+    if not index.is_computable:
+        return frozenset(position)
+    read = {layout[column] for column in references(expressions)}
+    plain = [part.column_id for part in index.columns if part.column_id]
+    return frozenset(plain + [attnum for attnum, offset in position.items() if offset in read])
+
+
+def _entries_without(keys: list[bytes], others: list[bytes]) -> list[Entry]:
+    left_out = set(others)
+    return [Entry(key, unique=False) for key in keys if key not in left_out]
 
 
 def _keyed(values: Function, sort_keys: Sequence[str], types: Sequence[int]) -> Function:

@@ -192,7 +192,7 @@ class Target:
         if self._moves(attnums) and self.writer.row_key(old) != self.writer.row_key(new):
             return False
         for index in self._touched(attnums, moves=False):
-            if index.index.unique and index.old_entries(old, ctx) != index.entries(new, ctx):
+            if index.index.unique and any(index.changed_entries(old, new, ctx)):
                 return False
         return True
 
@@ -203,11 +203,7 @@ class Target:
 
     def _touched(self, attnums: frozenset[int], *, moves: bool) -> list[IndexWriter]:
         """The indexes whose entries may change with these columns."""
-        return [
-            index
-            for index in self.writer.indexes
-            if moves or index.depends_on_all or not attnums.isdisjoint(index.columns)
-        ]
+        return [index for index in self.writer.indexes if moves or not attnums.isdisjoint(index.columns)]
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
         """Replace locked rows by completed new ones, in which the columns `assigned` were set. Raises: 23505.
@@ -278,16 +274,17 @@ class Target:
                 removed.append((key, True))
             added: list[Entry] = []
             for index in touched:
-                before, after = index.old_entries(old, run), index.entries(new, run)
-                if before == after and new_key == key:
-                    continue
-                if index.shares_keys:
-                    before = await self._own_entries(before, key, run)
-                if any(entry.unique for entry in before):
-                    renamed.append(key)
-                stay = set(before).intersection(after) if new_key == key else ()
-                removed += [(entry.key, entry.unique) for entry in before if entry not in stay]
-                added += [entry for entry in after if entry not in stay]
+                if new_key == key:
+                    before, after = index.changed_entries(old, new, run)
+                else:
+                    before, after = index.old_entries(old, run), index.entries(new, run)
+                if before:
+                    if index.shares_keys:
+                        before = await self._own_entries(before, key, run)
+                    if any(entry.unique for entry in before):
+                        renamed.append(key)
+                    removed += before
+                added += after
             arriving.append(_Arriving(new_key, added))
         return _Leaving(removed, renamed), arriving
 
@@ -340,16 +337,14 @@ class Target:
                     raise unique_violation(self.change, self.writer, self.index_of(row, entry.key, run), row, run)
                 new[entry.key] = None
         for gone_keys in portions(removed):
-            for key, locked in gone_keys:
-                run.delete(key, blind=not locked)
+            run.put_all([(key, None) for key, _ in gone_keys])
             await run.changed()
         for rows in portions(new_keys):
             for key, row in rows:
                 run.put(key, self.writer.encode(row))
             await run.changed()
         for entries in portions(added):
-            for entry, row_key, _ in entries:
-                run.put(entry.key, row_key, blind=not entry.unique)
+            run.put_all([(entry.key, row_key) for entry, row_key, _ in entries])
             await run.changed()
 
     # ---- deleting --------------------------------------------------------------------------------

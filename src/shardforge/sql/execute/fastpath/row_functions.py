@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 def update_function(statement: tree.Update, scan: nodes.TableScan, target: Target, *, has_entries: bool) -> Generated:
     """A function that gives the patched row, the writes of its entries and the RETURNING row; or None, to decline."""
-    writer, rules = target.writer, target.rules
     assigned, values = zip(*statement.assignments, strict=True) if statement.assignments else ((), ())
+    writer, rules = target.writer, target.rules.of_update(target.affected(frozenset(assigned)).named)
     returned = () if statement.returning is None else statement.returning_expressions
     is_whole = has_entries or rules.looks_at_values
     used = references(values) | references(returned)

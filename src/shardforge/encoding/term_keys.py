@@ -1,0 +1,34 @@
+"""The keys of an inverted index, made for all terms of a row at once. `keys` describes their bytes. PURE.
+
+An entry's key has the number of the indexed column, the term, and the row's primary key.
+A row may have hundreds of entries, which differ only in the term. So all else is encoded once for the row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from shardforge.encoding.keys import bytea_payload, hash16_of_input, key_encoder
+
+_INT2: Final = 21
+_BYTEA: Final = 17
+
+
+class TermKeys:
+    """Encodes the entries of one column of an inverted index."""
+
+    def __init__(self, prefixes: Sequence[bytes], number: int) -> None:
+        """`prefixes` has the one prefix of an index that is sharded by ranges, or else the prefix of each bucket."""
+        self._prefixes = list(prefixes)
+        without_term = key_encoder([(_INT2, False, False), (_BYTEA, False, False)])((number, b""))
+        self._before_term = without_term.removesuffix(bytea_payload(b""))
+
+    def keys(self, terms: Iterable[bytes], primary: bytes) -> list[bytes]:
+        """The keys of a row's entries for these terms. `primary` is the encoded primary key, without a prefix."""
+        prefixes, before = self._prefixes, self._before_term
+        if len(prefixes) == 1:
+            head = prefixes[0] + before
+            return [head + bytea_payload(term) + primary for term in terms]
+        placed = [before + bytea_payload(term) for term in terms]
+        return [prefixes[hash16_of_input(columns) >> 10] + columns + primary for columns in placed]
