@@ -60,7 +60,7 @@ class Outline:
 
     __slots__ = ("first", "get", "scan")
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Readable) -> None:
         self.get = engine.get
         self.first = engine.first_stub
         self.scan = engine.scan_stubs
@@ -124,8 +124,8 @@ class Walk(Protocol):
         ...
 
 
-class Engine(Reader, Protocol):
-    """One shard's bytes. Writes come from one thread at a time; reads and flushes from any."""
+class Readable(Reader, Protocol):
+    """What queries need of an engine, and of a mirror of one."""
 
     damage: DamageError | None
     """The first damage that anybody met here, readers of snapshots included."""
@@ -142,16 +142,36 @@ class Engine(Reader, Protocol):
         """Like `scan`, but a value of many megabytes may be a stub."""
         ...
 
+    def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        """The keys of the span, in order, without reading their values; the state at this call."""
+        ...
+
+
+class MirrorEngine(Readable, Protocol):
+    """The engine of another process on this machine, as it was at the last catch-up. All failures are DamageErrors."""
+
+    def catch_up(self) -> bool:
+        """Take over what was written since. After False, nothing may be read before a further call returns True."""
+        ...
+
+    def usage(self) -> tuple[int, int]:
+        """Return the bytes of memory that it holds, and the number of its open files."""
+        ...
+
+    def close(self) -> None:
+        """Follow the engine no more. Scans that have begun may go on."""
+        ...
+
+
+class Engine(Readable, Protocol):
+    """One shard's bytes. Writes come from one thread at a time; reads and flushes from any."""
+
     def scan_sparse(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """Like `scan_stubs`, for spans where many keys were removed. It yields, so others' writes may show."""
         ...
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values under `keys`, in their order."""
-        ...
-
-    def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """The keys of the span, in order, without reading their values; the state at this call."""
         ...
 
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
@@ -185,6 +205,22 @@ class Engine(Reader, Protocol):
 
     def delete_span(self, start: bytes, end: bytes) -> None:
         """Remove every key of the span."""
+        ...
+
+    def begin_showing(self) -> str:
+        """Let mirrors see the writes from now on, and return the name by which they open the engine.
+
+        They see earlier writes only after the next `flush`.
+        """
+        ...
+
+    @property
+    def is_showing(self) -> bool:
+        """Whether mirrors can see every write since `begin_showing`."""
+        ...
+
+    def end_showing(self) -> None:
+        """Save the cost of showing the writes."""
         ...
 
     def ingest(self, pieces: Iterable[bytes]) -> None:

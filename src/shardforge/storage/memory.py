@@ -152,6 +152,8 @@ class MemoryEngine:
         self._closed = False
         self.damage: DamageError | None = None
         """The first damage that anybody met here."""
+        self.is_showing = False
+        """Whether mirrors can follow the writes. Only the simulator has mirrors of memory."""
         self.spoiled: frozenset[bytes] = frozenset()
         """Keys that cannot be read, as if the disk had lost their bytes. For tests and simulation."""
         self.compacted_damage = False
@@ -256,6 +258,15 @@ class MemoryEngine:
         with self.lock:
             self.write([(key, None) for key in _between(self.pairs, start, end, reverse=False)])
 
+    def begin_showing(self) -> str:
+        """Let mirrors follow the writes. They need no name to find the engine."""
+        self.is_showing = True
+        return ""
+
+    def end_showing(self) -> None:
+        """Let mirrors follow the writes no more."""
+        self.is_showing = False
+
     def ingest(self, pieces: Iterable[bytes]) -> None:
         """Add the pairs of a sorted file. A crash keeps them, whatever it loses of earlier writes."""
         pairs = read_pairs(b"".join(pieces))
@@ -352,6 +363,7 @@ class MemoryEngine:
             self.spoiled, other.spoiled = other.spoiled, self.spoiled
             self.damage, other.damage = other.damage, self.damage
             self.compacted_damage = other.compacted_damage
+            self.is_showing = other.is_showing = False
 
     def checks(self) -> Iterator[Check]:
         """A single check, which covers all pairs."""

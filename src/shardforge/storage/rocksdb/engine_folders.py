@@ -54,6 +54,12 @@ def remove_anchor(anchor: Path) -> None:
         anchor.rmdir()
 
 
+def remove_logs(folder: Path) -> None:
+    """Remove RocksDB's own logs. They lack the writes that no mirror wanted, so nothing may be recovered from them."""
+    for log in folder.glob("*.log"):
+        log.unlink(missing_ok=True)
+
+
 def without_anchors(text: str) -> str:
     """A message of RocksDB with the files' plain paths."""
     return _DETOUR.sub("", text)

@@ -8,6 +8,7 @@ from typing import Any, Final
 import rocksdict
 
 from shardforge.storage.engine import Compression
+from shardforge.storage.rocksdb.engine_folders import remove_logs
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.space import COMPACTED_FILES
 from shardforge.storage.sst.writer import table_options
@@ -28,6 +29,8 @@ _REMOVED_WINDOW: Final = 50_000
 """A file with this many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
 _FIRST_LEVEL_FILES: Final = 4
 _MANIFEST_AHEAD: Final = 256 << 10
+_LOG_AHEAD: Final = 64 << 10
+"""The room that RocksDB reserves for its log at a time. With one column family, the limit has no other effect."""
 _NEVER: Final = 1 << 20
 
 PROPERTIES: Final = {
@@ -54,6 +57,29 @@ def _compression(name: Compression) -> Any:
     return {"none": kinds.none, "lz4": kinds.lz4, "zstd": kinds.zstd, "snappy": kinds.snappy}[name]()
 
 
+def _reading_options(shared: SharedMemory) -> rocksdict.Options:
+    table = table_options()
+    table.set_block_cache(shared.cache)
+    table.set_cache_index_and_filter_blocks(True)
+    table.set_pin_l0_filter_and_index_blocks_in_cache(True)
+    options = rocksdict.Options(raw_mode=True)
+    options.set_block_based_table_factory(table)
+    options.set_arena_block_size(_ARENA_BLOCK_SIZE)
+    options.set_keep_log_file_num(_INFO_LOGS_KEPT)
+    options.set_max_log_file_size(_MEGABYTE)
+    options.set_stats_dump_period_sec(0)
+    options.set_stats_persist_period_sec(0)
+    return options
+
+
+def mirror_options(shared: SharedMemory) -> rocksdict.Options:
+    """The options of a secondary instance."""
+    options = _reading_options(shared)
+    options.set_max_open_files(-1)  # the primary removes files without asking
+    options.set_max_file_opening_threads(1)  # or each catch-up starts fifteen threads
+    return options
+
+
 def options_of(
     shared: SharedMemory,
     write_buffer_size: int,
@@ -66,17 +92,12 @@ def options_of(
 
     `damaged`: it opens though files cannot be read, which fails when they are asked for, and it rewrites none.
     """
-    table = table_options()
-    table.set_block_cache(shared.cache)
-    table.set_cache_index_and_filter_blocks(True)
-    table.set_pin_l0_filter_and_index_blocks_in_cache(True)
-    options = rocksdict.Options(raw_mode=True)
+    options = _reading_options(shared)
     options.create_if_missing(True)
-    options.set_block_based_table_factory(table)
     options.set_write_buffer_manager(shared.write_buffers)
     options.set_write_buffer_size(write_buffer_size)
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
-    options.set_arena_block_size(_ARENA_BLOCK_SIZE)
+    options.set_max_total_wal_size(_LOG_AHEAD)
     options.set_compression_type(_compression(compression))
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_target_file_size_base(file_size)
@@ -93,10 +114,6 @@ def options_of(
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
     options.add_compact_on_deletion_collector_factory(_REMOVED_WINDOW, _REMOVED_WINDOW * 9 // 10, 0.0)
-    options.set_keep_log_file_num(_INFO_LOGS_KEPT)
-    options.set_max_log_file_size(_MEGABYTE)
-    options.set_stats_dump_period_sec(0)
-    options.set_stats_persist_period_sec(0)
     options.set_paranoid_checks(not damaged)
     options.set_disable_auto_compactions(damaged)
     return options
@@ -107,6 +124,7 @@ def make_manifest(folder: Path) -> list[str]:
 
     Raises whatever RocksDB says.
     """
+    remove_logs(folder)
     before = {file.name for file in folder.glob("*.sst")}
     options = rocksdict.Options(raw_mode=True)
     options.set_block_based_table_factory(table_options())

@@ -12,7 +12,7 @@ from shardforge.storage.rocksdb.options import until
 from shardforge.storage.rocksdb.piece_files import PieceReader
 
 if TYPE_CHECKING:
-    from shardforge.storage.rocksdb.engine import RocksEngine
+    from shardforge.storage.rocksdb.reader import RocksReader
 
 CHUNK_MIN: Final = 2
 CHUNK_MAX: Final = 512
@@ -38,7 +38,7 @@ def some(pairs: Iterator[Pair], size: int) -> list[Pair]:
 
 
 def in_batches(
-    engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any, size: int
+    engine: RocksReader, start: bytes, end: bytes, database: Any, items: Any, size: int
 ) -> Iterator[list[Any]]:
     """The pairs or keys that an iterator of rocksdict gives, a batch at a time."""
     while batch := list(islice(items, size)):
@@ -47,7 +47,7 @@ def in_batches(
     _check_end(engine, start, database, until(end), reverse=False)
 
 
-def forwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
+def forwards(engine: RocksReader, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
     """The pairs of a span from an iterator of rocksdict, which is read in ever larger chunks."""
     size = CHUNK_MIN
     while True:
@@ -61,7 +61,7 @@ def forwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items
         size = min(size * 4, CHUNK_MAX)
 
 
-def backwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
+def backwards(engine: RocksReader, start: bytes, end: bytes, database: Any, items: Any) -> Iterator[Pair]:
     """The pairs of a span, against the order of the keys."""
     size = CHUNK_MIN
     at = end
@@ -81,7 +81,7 @@ def backwards(engine: RocksEngine, start: bytes, end: bytes, database: Any, item
         size = min(size * 4, CHUNK_MAX)
 
 
-def _check_end(engine: RocksEngine, last: bytes, database: Any, options: Any, *, reverse: bool) -> None:
+def _check_end(engine: RocksReader, last: bytes, database: Any, options: Any, *, reverse: bool) -> None:
     """Raise if the pairs after `last` are missing because a block cannot be read in the database that was asked."""
     iterator = engine.iterator(options, database)
     if reverse:
@@ -102,7 +102,7 @@ class RocksSnapshot:
 
     __slots__ = ("_cursor", "_database", "_engine", "_pieces", "_yields")
 
-    def __init__(self, cursor: Any, engine: RocksEngine, database: Any, pieces: PieceReader, *, yields: bool) -> None:
+    def __init__(self, cursor: Any, engine: RocksReader, database: Any, pieces: PieceReader, *, yields: bool) -> None:
         """With `yields`, the snapshot yields while a large value is read."""
         self._cursor = cursor
         self._engine = engine

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from shardforge.storage.rocksdb.engine import RocksEngine
+    from shardforge.storage.rocksdb.reader import RocksReader
 
 
 class RocksWalk:
     """A `Walk` on an iterator of RocksDB. Its steps are the iterator's own methods, so each costs one call."""
 
-    def __init__(self, engine: RocksEngine, cursor: Any, kept: list[Any], bound: bytes | None, brief: bool) -> None:
+    def __init__(self, engine: RocksReader, cursor: Any, kept: list[Any], bound: bytes | None, brief: bool) -> None:
         """`kept`: the engine's iterators over this state. A `brief` cursor is one of them, and goes back there."""
         self.key: Any = cursor.key
         self.value: Any = cursor.value

@@ -1,0 +1,113 @@
+"""A secondary instance of RocksDB beside its primary: what it sees, and each of its traps."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shardforge.scheduler.sliced import PIECE
+from shardforge.storage.damage import DamageError
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.mirror import RocksMirror
+
+MEMORY = SharedMemory(1 << 20, 16 << 20)
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[RocksEngine]:
+    opened = RocksEngine(tmp_path / "data", MEMORY)
+    opened.write([(b"a", b"1")])
+    opened.begin_showing()
+    opened.flush()
+    yield opened
+    opened.close()
+
+
+@pytest.fixture
+def mirror(engine: RocksEngine, tmp_path: Path) -> Iterator[RocksMirror]:
+    opened = RocksMirror(engine.path, tmp_path / "mirrors", MEMORY)
+    yield opened
+    opened.close()
+    assert not list((tmp_path / "mirrors").iterdir())
+
+
+def pairs(reader) -> dict[bytes, bytes]:
+    return dict(reader.scan(b"a", b"e"))
+
+
+def test_a_mirror_sees_writes_after_a_catch_up_and_a_scan_keeps_its_state(engine, mirror) -> None:
+    walk = mirror.walk(b"e")
+    engine.write([(b"a", None), (b"b", b"2")])
+    assert pairs(mirror) == {b"a": b"1"}
+    assert mirror.catch_up()
+    assert pairs(mirror) == {b"b": b"2"}
+    walk.seek(b"a", b"e", False)
+    assert (walk.key(), walk.is_current()) == (b"a", False)
+
+
+def test_a_mirror_reads_a_large_value(engine, mirror) -> None:
+    large = bytes(range(256)) * (PIECE // 100)
+    engine.write([(b"b", large)])
+    assert mirror.catch_up()
+    assert mirror.get(b"b") == pairs(mirror)[b"b"] == large
+
+
+def test_a_catch_up_beside_a_flush_does_not_count(engine, mirror) -> None:
+    engine.write([(b"b", b"2")])
+    engine.flush()
+    engine.write([(b"c", b"3")])
+    assert [mirror.catch_up(), mirror.catch_up()] == [False, True]
+    assert pairs(mirror) == pairs(engine)
+
+
+def test_an_old_memtable_hides_what_was_flushed(engine, mirror) -> None:
+    """This is why the mirror of a replica checks the applied index. Without the trap, that check could go."""
+    engine.write([(b"a", b"2")])
+    assert mirror.catch_up()
+    engine.write([(b"a", b"3")])
+    engine.flush()
+    assert [mirror.catch_up(), mirror.catch_up()] == [False, True]
+    assert mirror.get(b"a") == b"2"
+
+
+def test_a_mirror_reads_on_in_files_that_a_compaction_has_removed(engine, mirror) -> None:
+    engine.write([(b"a", b"2")])
+    engine.compact(b"a", b"e")
+    assert pairs(mirror) == {b"a": b"1"}
+
+
+def test_a_mirror_ends_with_its_primary(engine, mirror) -> None:
+    engine.close()
+    shutil.rmtree(engine.path)
+    with pytest.raises(DamageError):
+        mirror.catch_up()
+    assert mirror.damage is not None
+
+
+def test_opening_a_mirror_brings_no_folder_back(tmp_path: Path) -> None:
+    with pytest.raises(DamageError):
+        RocksMirror(tmp_path / "gone", tmp_path / "mirrors", MEMORY)
+    assert [path.name for path in tmp_path.rglob("*")] == ["mirrors"]
+
+
+def test_nothing_is_recovered_from_a_log_with_a_gap(engine, tmp_path: Path) -> None:
+    engine.end_showing()
+    engine.write([(b"b", b"not logged")])
+    engine.begin_showing()
+    engine.write([(b"c", b"logged")])
+    crashed = RocksEngine(shutil.copytree(engine.path, tmp_path / "crashed"), MEMORY)
+    assert pairs(crashed) == {b"a": b"1"}
+    crashed.close()
+
+
+def test_a_reader_that_is_killed_while_it_opens_does_the_owner_no_harm(engine) -> None:
+    """rocksdict rewrites this file in the primary's folder."""
+    engine.close()
+    (engine.path / "rocksdict-config.json").write_text('{"raw_')
+    again = RocksEngine(engine.path, MEMORY)
+    assert pairs(again) == {b"a": b"1"}
+    again.close()
