@@ -10,8 +10,7 @@ import pytest
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.row_locks import RowLocks
-from tests.sim.commit_scenes import Stage, add, play, read
-from tests.sim.commits.lone_scenes import warm_up
+from tests.sim.commit_scenes import Stage, add, moment, play, read
 
 pytestmark = pytest.mark.interpreted
 
@@ -39,7 +38,9 @@ def test_a_statement_is_answered(owner: type, step: str, before: tuple[str, ...]
     seen: list[str] = []
 
     async def scene(s: Stage) -> None:
-        await warm_up(s.client, s.a)
+        for _ in range(8):  # the leader learns the plan, and the statement forgets its first declines
+            await s.client.run(add(s.a))
+            await moment()
         with patch.object(owner, step, side_effect=ZeroDivisionError):
             answered, _ = await asyncio.wait([s.client.start(*before, add(s.a))], timeout=1)
         seen.append(answered.pop().result())

@@ -31,7 +31,8 @@ def test_statements_wait_for_a_slow_leader_but_not_for_one_that_keeps_failing(re
         keys = cluster.ids_in(1)
         monkeypatch.setattr(reclaim, "recover_pending", recovery)
         await cluster.lead(1, cluster.leader_of(1) % 3 + 1)
-        inserts = [client.start(f"INSERT INTO t VALUES ({keys.pop()})") for client in clients]
+        # A lone change might still go to the former leader, and its outcome would be unknown then.
+        inserts = [client.start("BEGIN", f"INSERT INTO t VALUES ({keys.pop()})") for client in clients]
         assert await asyncio.gather(*inserts) == [outcome] * 3
 
     run_scene(scene)
