@@ -43,6 +43,7 @@ COMPILED: Final = {
     ),
     "shard.calls": "replies verdicts",
     "shard.client": "client door router",
+    "shard.copies": "boards copy mirror pending_keys",
     "shard.host": "lease",
     "shard.leader": (
         "allocation commits endings garbage inbox leader local locking lone_changes reads receipts request_rate "
@@ -52,6 +53,7 @@ COMPILED: Final = {
     "shard.log": "consensus log",
     "shard.oracle": "authority client cluster_time timestamps",
     "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",
+    "shard.sharing": "copies loans rounds snapshots",
     "shard.state": "application weights",
     "shard.timeline": "timeline",
     "shard.transport": "peers",
@@ -71,7 +73,7 @@ COMPILED: Final = {
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance process session state",
     "sql.session.commands": "dispatch",
-    "sql.session.fastpath": "choice parked_call parked_rows",
+    "sql.session.fastpath": "choice parked_call parked_query parked_rows",
     "sql.session.fastpath.routing": "changes queries requests routed_plans",
     "sql.session.plan_cache": "cache dependencies prepared route templates",
     "sql.session.preparing": "lookup",
@@ -82,7 +84,7 @@ COMPILED: Final = {
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",
     "storage": "gaps mvcc newest_cache version_scan",
-    "storage.rocksdb": "engine memory snapshot walk",
+    "storage.rocksdb": "engine memory mirror reader snapshot walk",
     "storage.rows": "fields packing rowcodec",
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies usage ways",

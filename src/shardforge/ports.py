@@ -9,7 +9,7 @@ from __future__ import annotations
 from asyncio import Future, gather, get_running_loop
 from collections.abc import Awaitable, Callable, Sequence
 from errno import ECANCELED
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from shardforge.ids import NodeId
 
@@ -71,6 +71,17 @@ def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequ
         done(errors if syncs.exception() is None else given_up)
 
     gather(*map(one, descriptors)).add_done_callback(ended)
+
+
+class MachineMemory(NamedTuple):
+    """Memory that the processes of one machine share: a page for each, which only that process writes.
+
+    Others see the writes to a page in the order in which they were made. The processes have one monotonic clock.
+    """
+
+    pages: Sequence[memoryview]
+    place: int
+    """The number of this process's page. The machine's first process has page 0."""
 
 
 CallHandler = Callable[[NodeId, bytes], "bytes | Awaitable[bytes]"]

@@ -124,7 +124,8 @@ class Cluster:
 
     def __init__(self, seed: int, nodes: int, shards: int | list[ShardDescriptor], **how: Any) -> None:
         self.world = World(seed)
-        self._shards = founding_shards(shards, nodes - how.get("observers", 0)) if isinstance(shards, int) else shards
+        voting = nodes // how.get("processes", 1) - how.get("observers", 0)
+        self._shards = founding_shards(shards, voting) if isinstance(shards, int) else shards
         how = {"settings": STEADY, "shards": self._shards, **how}
         self.nodes = [SimNode(self.world, number, nodes, **how) for number in range(1, nodes + 1)]
         self._holds: list[Held] = []

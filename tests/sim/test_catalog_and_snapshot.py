@@ -9,7 +9,8 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.rpc.questions import Question
 from shardforge.server import sessions
-from shardforge.shard.calls.messages import Allocate, ReadKeys
+from shardforge.shard.calls.copy_messages import AskSnapshot
+from shardforge.shard.calls.messages import ReadKeys
 from shardforge.sim.run import simulate
 from shardforge.sql.catalog.sharing import readability
 from shardforge.sql.catalog.sharing.notes import RELEASE
@@ -88,7 +89,7 @@ async def ddl_commits_while_a_snapshot_is_asked_for(cluster):
     two, three = await changer_and_user(cluster)
     await two.run(*MOVE)
     await three.run("BEGIN ISOLATION LEVEL SERIALIZABLE")
-    asked = cluster.hold(Allocate, sender=3)
+    asked = cluster.hold(AskSnapshot, sender=3)
     total = await begin(three.value("SELECT sum(balance) FROM acct"))
     await commit_unannounced(cluster, two)
     asked.release()
@@ -98,7 +99,7 @@ async def ddl_commits_while_a_snapshot_is_asked_for(cluster):
 async def ddl_commits_while_a_snapshot_is_on_its_way(cluster):
     two, three = await changer_and_user(cluster)
     await two.run("BEGIN", *REPLACE)
-    allocated = cluster.hold(Allocate, sender=3, answers=True)
+    allocated = cluster.hold(AskSnapshot, sender=3, answers=True)
     both = await begin(three.rows("SELECT n, f() FROM t"))
     await two.run("COMMIT")
     allocated.release()

@@ -16,7 +16,7 @@ from shardforge.shard.calls.messages import LockWaitPolicy
 from shardforge.shard.client.client import Shard
 from shardforge.shard.disk.files import MemoryFiles
 from shardforge.shard.disk.split import Division
-from shardforge.shard.leader import commits, endings, locking, reclaim, validation
+from shardforge.shard.leader import commits, endings, locking, reads, reclaim, validation
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import Leader
@@ -76,9 +76,9 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
         scenes.a_short_scan_at_the_leader_follows_a_commit,
         mutated(endings.announce, "leader.oracle.hear(commit.timestamp)", "pass"),
     ),
-    "timestamps are closed too early": (
+    "a read index without the pending commits": (
         scenes.a_follower_is_read_beside_an_intent,
-        mutated(Leader.closed_below, "self.pending.commits.values()", "()"),
+        mutated(reads.read_index, "leader.pending.commits.values()", "()"),
     ),
     "timestamps asked for earlier": (
         scenes.a_reader_comes_while_a_timestamp_is_on_its_way,

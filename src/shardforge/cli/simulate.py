@@ -10,6 +10,8 @@ import typer
 from shardforge.cli.output import fail
 from shardforge.errors import QueryError
 
+MACHINES_MIN = 3
+"""On fewer machines, a damaged disk would lose data."""
 SICK_NODES_MIN = 3
 
 
@@ -23,6 +25,7 @@ def simulate(
     faults: Annotated[str, typer.Option(help="Kinds of faults, with commas between them; all or none.")] = "all",
     nodes: Annotated[int, typer.Option(min=1, max=256, help="Nodes in the cluster.")] = 3,
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
+    processes: Annotated[int, typer.Option(min=1, help="How many of them share each machine.")] = 1,
     upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the release before.")] = False,
     cuts: Annotated[bool, typer.Option("--cuts", help="Only cut single links, and demand progress meanwhile.")] = False,
     sick: Annotated[bool, typer.Option("--sick", help="Only make nodes sick, and demand progress meanwhile.")] = False,
@@ -43,6 +46,9 @@ def simulate(
     kinds = _chosen("--faults", faults, list(KINDS)) if faults != "none" else []
     if observers >= nodes:
         fail(QueryError("--observers: somebody has to vote", "22023"))
+    if processes > 1 and (nodes % processes or nodes // processes < MACHINES_MIN or observers or cuts or sick):
+        needs = f"the nodes of {MACHINES_MIN} or more whole machines, and none of --observers, --cuts and --sick"
+        fail(QueryError(f"--processes: it takes {needs}", "22023"))
     if cuts and (upgrade or nodes == 1):
         fail(QueryError("--cuts: it takes several nodes, all of this release", "22023"))
     if sick and (upgrade or cuts or nodes - observers < SICK_NODES_MIN):
@@ -62,6 +68,7 @@ def simulate(
                 faults=kinds,
                 nodes=nodes,
                 observers=observers,
+                processes=processes,
                 upgrading=upgrade,
                 cutting=cuts,
                 sickening=sick,

@@ -573,6 +573,11 @@ def colocated_boundary(hash16: int) -> bytes:
     return b"g" + hash16.to_bytes(2, "big")
 
 
+def is_colocated(key: bytes) -> bool:
+    """Whether a key belongs to a table with a shard key."""
+    return key.startswith(b"g")
+
+
 def without_values(key: bytes) -> bytes:
     """The beginning of a key that tells nothing of its row: its kind, and its hash or its table and index."""
     return key[: {b"g": 3, b"h": 11, b"r": 9}.get(key[:1], 1)]

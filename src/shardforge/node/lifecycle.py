@@ -96,6 +96,7 @@ class Lifecycle:
         self.incarnation: Incarnation | None = None
         """The present incarnation; None while this node joins."""
         self.budget = budget_of(live.now)
+        self.budget.users["mirrors"] = lambda: services.copies.memory
         self.stale_reads = StaleReads(
             live,
             services,

@@ -63,12 +63,13 @@ from shardforge.server.tls import Certificates
 from shardforge.shard.disk.files import Shelf
 from shardforge.shard.host.host import FilesOf, Host
 from shardforge.shard.services import ShardServices
+from shardforge.shard.sharing.machine import NAME_BITS, Machine
 from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.process_folders import require_whole
 from shardforge.telemetry.counters import Telemetry
-from shardforge.txn.hosts import open_host
+from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
 from shardforge.txn.store import Store
 from shardforge.versions import ClusterVersion
 
@@ -240,6 +241,10 @@ class Node:
         log.info("ShardForge %s starts as node %d of %s", __version__, self.id, identity.cluster_name)
         network = founding.network or tcp
         voters = [NodeId(node) for node in sorted(founding.nodes)] or [self.id]
+        memory, mirroring = engine_memory(config), None
+        if self._siblings is not None and self._siblings.memory is not None and local.directory is not None:
+            machine = Machine(self.id, self._siblings.memory, secrets.randbits(NAME_BITS))
+            mirroring = mirroring_on_disk(local.directory, config, memory, machine)
         self.host = open_host(
             local.directory,
             config,
@@ -251,10 +256,11 @@ class Node:
             voters if identity.founder else (),
             founding.files_of,
             founding.forked,
+            memory=memory,
         )
         retention_us = round(config.storage.gc_retention_sec * 1e6)
         self.services = ShardServices(
-            self.host, network, self._nodes, self.clock, self._blocking, retention_us, read_remote_filter
+            self.host, network, self._nodes, self.clock, self._blocking, retention_us, read_remote_filter, mirroring
         )
         self.peering = NodeAgent(
             self.services,

@@ -11,9 +11,11 @@ A `Replica` is one node's copy of a shard. A command takes this way:
 Each line of this list imports only lines below it, also for annotations. A contract in pyproject.toml checks that.
 
     services            puts together what a node runs over its replicas
+    sharing/            lets the processes of a machine read the copies that lie on it
     leader/             answers the calls to a shard: reads, locks and commits
     oracle/             allocates timestamps, and keeps the roster of living processes
     client/             finds the leader of a key, and calls it
+    copies/             reads a replica on this machine that does not lead in this process
     host/               runs all replicas of a node
     replica/            one copy of a shard
     disk/, transport/   a replica's files; the frames between processes

@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Protocol
+from collections.abc import Callable, Iterable
+from typing import Protocol
 
-from msgspec.structs import replace
-
-from shardforge.ids import NodeId, Timestamp, TxnId
+from shardforge.ids import NodeId, TxnId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls.messages import Allocate, Join, Leave, Location, News, Renew, Reserve
+from shardforge.shard.calls.messages import Allocate, Join, Leave, Location, Renew, Reserve
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.host import Host
-from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.reads import RemoteFilters, read_index_for
+from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM, ReclaimedLock
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.leader.watches import Watches
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.oracle.timekeeper import Timekeeper
+from shardforge.shard.sharing.copies import Copies
+from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.shard.state.descriptor import META_START
 
 
@@ -49,6 +48,7 @@ class ShardServices:
         blocking: Blocking,
         retention_us: int,
         remote_filters: RemoteFilters,
+        mirroring: Mirroring | None = None,
     ) -> None:
         self.host = host
         self.network = network
@@ -63,7 +63,6 @@ class ShardServices:
         network.on_broken(self.client.repeat_calls)
         self.authority = authority = Authority(host, clock)
         self.oracle = Oracle(authority, self.client, self._tasks)
-        host.peers.on_leaving = self.oracle.send_next
         calls = Calls(host.node, network, lambda: self.controller)
         calls.answer(LOCK_RECLAIM, self._on_reclaim)
         calls.answer(LIVING, self._on_living)
@@ -72,7 +71,8 @@ class ShardServices:
             self.client, authority, self.oracle, calls, clock, blocking, retention_us, remote_filters
         )
         self.watches = Watches(leaders)
-        leaders.handle(Allocate.answered_by(self._on_allocate))
+        self.copies = Copies(leaders, authority, calls, mirroring, self._tasks)
+        leaders.handle(Allocate.answered_by(lambda _, call: authority.allocate(call)))
         leaders.handle(Reserve.answered_by(lambda _, call: authority.reserve(call)))
         leaders.handle(Join.answered_by(lambda _, call: authority.join(call)))
         leaders.handle(Renew.answered_by(lambda _, call: authority.renew(call)))
@@ -82,14 +82,6 @@ class ShardServices:
     def controller(self) -> NodeId | None:
         """The node that leads the meta shard, as far as this one has heard."""
         return self.client.router.shard_of(META_START).node or None
-
-    def _on_allocate(self, _meta: Leader, call: Allocate) -> News | Coroutine[Any, Any, News]:
-        news = self.authority.allocate(call)
-        if not call.shards or not isinstance(news, News):
-            return news
-        led, timestamp = self.leaders.led, Timestamp(news.numbers[-1])
-        indexes = [read_index_for(call.reader, led.get(shard), tenure, timestamp) for shard, tenure in call.shards]
-        return replace(news, indexes=indexes)
 
     async def _on_reclaim(self, asked: tuple[int, Location, int]) -> tuple[list[ReclaimedLock], bool]:
         if asked[1].node != self.host.node:

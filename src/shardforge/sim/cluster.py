@@ -11,6 +11,7 @@ import asyncio
 import copy
 import random
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -38,8 +39,10 @@ from shardforge.shard.disk.files import MemoryFiles, Shelf
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
+from shardforge.shard.sharing.machine import NAME_BITS
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.sim.driver import Driver
+from shardforge.sim.machines import SimMachine, first_process
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
 from shardforge.sim.true_time import SKEW_US_MAX
@@ -126,6 +129,7 @@ class SimNode:
         *,
         asynchronous: bool = False,
         observers: int = 0,
+        processes: int = 1,
         streaming: bool = False,
         analyzing: bool = False,
         shards: Sequence[ShardDescriptor] = (),
@@ -135,6 +139,7 @@ class SimNode:
     ) -> None:
         """Node `number` of `nodes`, the last `observers` of which never vote.
 
+        `processes`: so many nodes share each machine. The machines' first processes have the lowest numbers.
         `streaming`: every transaction is so large that its writes do not wait for its commit.
         `analyzing`: statistics are renewed in the background.
         `shards`: the cluster begins with these, each on its voters.
@@ -167,14 +172,21 @@ class SimNode:
         self._announcer: AddressAnnouncer | None = None
         self._belonging: asyncio.Task[None] | None = None
         self._observers = {NodeId(n) for n in range(nodes - observers + 1, nodes + 1)}
+        machines = nodes // processes
+        self._further = {NodeId(n): first_process(n, machines) for n in range(machines + 1, nodes + 1)}
         self._forked: Shelf = {}
         self._held: set[ShardId] = set()
         """The shards that had a replica since the node started."""
-        shards = shards or founding_shards(SHARDS, nodes - observers)
+        shards = shards or founding_shards(SHARDS, machines - observers)
         self._shards = {shard.id: shard for shard in shards if self.id in shard.voters}
         self._files = {shard: MemoryFiles(shelf=self._forked) for shard in self._shards}
         rate = 1 + world.random.uniform(-DRIFT_MAX, DRIFT_MAX)
         offset_us = world.random.randrange(-SKEW_US_MAX, SKEW_US_MAX)
+        self._machine: SimMachine | None = None
+        self._place = (number - 1) // machines
+        if processes > 1:
+            self._machine = world.machines.setdefault(first_process(number, machines), SimMachine(processes, rate))
+            rate = self._machine.clock_rate
         self.clock = SimClock(world, self.id, rate, offset_us)
         self._network: SimNetwork | None = None
         self._peering: NodeAgent | None = None
@@ -293,13 +305,17 @@ class SimNode:
             random.Random(world.random.getrandbits(64)),
             self._failed,
         )
+        mirroring = None
+        if self._machine is not None:
+            mirroring = self._machine.mirroring(self.id, self._place, world.random.getrandbits(NAME_BITS))
+            self._machine.hosts[self.id] = host
         host.open(list(self._shards.values()))
         self._held = set(self._shards)
         host.reshape_listeners.append(lambda replica: self._held.add(replica.id))
         self.host = host
         retention_us = round(self._config.storage.gc_retention_sec * 1e6)
         services = ShardServices(
-            host, network, self._everyone.keys, self.clock, blocking, retention_us, read_remote_filter
+            host, network, self._everyone.keys, self.clock, blocking, retention_us, read_remote_filter, mirroring
         )
         live, address = self.sessions.connected.live, self.address
         version = self._kept_version
@@ -316,7 +332,7 @@ class SimNode:
             self.sessions.connected.telemetry,
             random.Random(world.random.getrandbits(64)),
             self._settings,
-            Founders(self._everyone, self._observers),
+            Founders(self._everyone, self._observers, self._further),
             Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
             "simulated",
@@ -381,7 +397,7 @@ class SimNode:
             self._belonging = asyncio.create_task(self._belong(None))
         self._was_copied = True
         twin = copy.copy(self)
-        twin.host = twin.lifecycle = twin._belonging = None
+        twin.host = twin.lifecycle = twin._belonging = twin._machine = None
         twin._locks_lost_before, twin.sessions = 0, self._new_sessions()
         twin.take_disk_of(self, address)
         self._twin = twin
@@ -443,7 +459,8 @@ class SimNode:
         self._network.close()
         self._world.resume(self.id)  # a process that stands still can be killed
         sessions = self.sessions.kill()
-        host.kill()
+        with nullcontext() if self._machine is None else self._machine.crashing(self._place):
+            host.kill()
         self._locks_lost_before = self._own_locks_lost
         self.take_disk_of(self, self.address)
         self.host = self.lifecycle = None

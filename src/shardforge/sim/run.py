@@ -69,6 +69,8 @@ class Report:
     """Replicas of which a disk lost bytes."""
     interruptions: int = 0
     """Snapshots that were disturbed in the midst of their transfer."""
+    mirror_reads: int = 0
+    """Reads of other processes' replicas."""
     refused_copies: int = 0
     takeovers: int = 0
     """Copies of disks that have taken their originals' places."""
@@ -86,6 +88,7 @@ def simulate(
     nodes: int = 3,
     asynchronous: bool = False,
     observers: int = 0,
+    processes: int = 1,
     streaming: bool = False,
     analyzing: bool = False,
     upgrading: bool = False,
@@ -95,6 +98,7 @@ def simulate(
     """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
 
     Of the nodes the last `observers` never vote. `streaming`: writes are intents long before their commit.
+    `processes`: so many of the nodes share each machine, and read each other's replicas.
     `analyzing`: statistics are renewed in the background.
     `upgrading`: the nodes begin with the previous release, and are upgraded amid the faults.
     `cutting`: in place of the faults single links are cut, and the cluster has to make progress meanwhile.
@@ -103,7 +107,7 @@ def simulate(
     report = Report(seed, workload, nodes)
 
     async def run() -> None:
-        simulation = _Simulation(report, faults, asynchronous, observers, streaming, analyzing, upgrading)
+        simulation = _Simulation(report, faults, asynchronous, observers, processes, streaming, analyzing, upgrading)
         await simulation.run(minutes * 60, CutTrials if cutting else SicknessTrials if sickening else None)
 
     report.violations += play(seed, run)
@@ -185,12 +189,14 @@ class _Simulation:
         faults: Sequence[str],
         asynchronous: bool,
         observers: int,
+        processes: int,
         streaming: bool,
         analyzing: bool,
         upgrading: bool,
     ) -> None:
         self._report = report
         self._observers = observers
+        self._processes = processes
         self._world = world = World(report.seed)
         self._nodes = [
             SimNode(
@@ -199,6 +205,7 @@ class _Simulation:
                 report.nodes,
                 asynchronous=asynchronous,
                 observers=observers,
+                processes=processes,
                 streaming=streaming,
                 analyzing=analyzing,
                 version=OLDEST if upgrading else NEWEST,
@@ -242,6 +249,7 @@ class _Simulation:
         report.violations += self._faults.mistakes
         report.violations += [] if self._upgrade is None else self._upgrade.violations
         report.interruptions = self._faults.interruptions
+        report.mirror_reads = sum(machine.reads for machine in self._world.machines.values())
         report.deliveries = self._world.deliveries
         report.trace = self._world.trace
 
@@ -329,7 +337,7 @@ class _Simulation:
         keys = {node.key for node in self._nodes}
         if len(keys) > 1 or not keys.pop().required:
             wrong.append("not all nodes require the same cluster key")
-        able = len(self._nodes) - self._observers
+        able = len(self._nodes) // self._processes - self._observers
         for shard, copies in sorted(replicas.items()):
             factor = META_VOTERS if shard == META_SHARD and able >= META_VOTERS else FACTOR
             wanted = min(factor, able) + self._observers

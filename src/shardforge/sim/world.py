@@ -20,6 +20,7 @@ from shardforge.sim.true_time import TrueTime
 from shardforge.storage.files import sync_data
 
 if TYPE_CHECKING:
+    from shardforge.sim.machines import SimMachine
     from shardforge.sim.network import Parcel, SimNetwork
 
 T = TypeVar("T")
@@ -79,6 +80,8 @@ class World:
         """The share of packets that the links of a node lose. No message is lost by that, but each may be late."""
         self.broken: dict[NodeId, int] = {}
         """Nodes whose disks refuse every call, and with which errno."""
+        self.machines: dict[NodeId, SimMachine] = {}
+        """The machines that run several processes, by their first one."""
         self.trace = 0
         self.deliveries = 0
         self._paused: dict[NodeId, asyncio.Event] = {}

@@ -10,11 +10,22 @@ SHORT_QUERY: Final = "short_query"
 ONE_ROW: Final = "one_row"
 # A plan has one of the ways above. A session may choose one of those below, depending on where the rows are led.
 PARKED_READ: Final = "parked_read"
+PARKED_QUERY: Final = "parked_query"
 ROUTED_QUERY: Final = "routed_query"
 PARKED_CHANGE: Final = "parked_change"
 LONE_CHANGE: Final = "lone_change"
 
-ALL: Final = (ORDINARY, READ_BY_KEY, SHORT_QUERY, ONE_ROW, PARKED_READ, ROUTED_QUERY, PARKED_CHANGE, LONE_CHANGE)
+ALL: Final = (
+    ORDINARY,
+    READ_BY_KEY,
+    SHORT_QUERY,
+    ONE_ROW,
+    PARKED_READ,
+    PARKED_QUERY,
+    ROUTED_QUERY,
+    PARKED_CHANGE,
+    LONE_CHANGE,
+)
 
 
 class WayCount:

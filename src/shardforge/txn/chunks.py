@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.replica.reader import ShardReader
+from shardforge.shard.replica.reader import VersionReader
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.version_scan import STEPS
@@ -45,7 +45,7 @@ async def count_spans(
             written = view.writes.touches(start, end)
             alone = view.reads is None and view.streamed is None and not written
             reader = view.replica_of(start, end, timestamp) if alone else None
-            if reader is not None and not reader.pending.commits:
+            if reader is not None and reader.knows_span(start, end, timestamp):
                 with suppress(DamageError):  # `scan` knows what to do
                     counted = await _count_keys(reader, start, end, timestamp)
                     if counted is not None:
@@ -58,10 +58,10 @@ async def count_spans(
         coordinator.snapshots.unpin(timestamp)
 
 
-async def _count_keys(reader: ShardReader, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
+async def _count_keys(reader: VersionReader, start: bytes, end: bytes, timestamp: Timestamp) -> int | None:
     """The rows of a span, by its keys alone; None where most keys are old versions, which a scan seeks past."""
     # What is prewritten from now on allocates a timestamp above this reader's.
-    engine_keys = reader.engine.keys(*mvcc.versions_of(start, end))
+    engine_keys = reader.readable.keys(*mvcc.versions_of(start, end))
     total, looked, last = 0, 0, b""
     while keys := list(islice(engine_keys, KEYS_A_TURN)):
         count, last = mvcc.count_seen(keys, timestamp, last)

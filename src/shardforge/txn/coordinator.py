@@ -27,6 +27,7 @@ from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.locks.waits import LockWaits
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica.reader import too_old
+from shardforge.shard.sharing.copies import Copies
 from shardforge.shard.state.command import Clear
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START
 from shardforge.shard.timeline.timeline import Timeline
@@ -65,6 +66,7 @@ class Coordinator:
         self,
         client: ShardClient,
         oracle: Oracle,
+        copies: Copies,
         membership: Membership | None,
         snapshots: Snapshots,
         waits: LockWaits,
@@ -79,6 +81,7 @@ class Coordinator:
         self.client = client
         self.router = client.router
         self.oracle = oracle
+        self.copies = copies
         self._membership = membership
         self.stale: Replicas | None = None
         """What its transactions read in place of the leaders, if it has no membership."""
@@ -193,6 +196,36 @@ class Coordinator:
             return self.stale.try_version(key, self.stale.closed)
         leader = self.router.shard_of(key).local
         return leader.try_newest(key) if leader is not None and self.holds_lease() else None
+
+    def try_newest_in_copy(self, key: bytes) -> Entry | None:
+        """As `try_newest`, from a leader in another process of this machine. Two such reads are no snapshot."""
+        copy = self.router.shard_of(key).copy
+        found = None if copy is None or self.stale is not None else copy.try_newest(key)
+        if found is None or not self.holds_lease():
+            return None
+        self.client.replica_reads += 1
+        return found
+
+    def try_snapshot(self) -> Timestamp:
+        """A snapshot that takes no message, or 0. It comes without the roster, so it needs the lease (rule R8)."""
+        snapshot = self.copies.try_snapshot()
+        return snapshot if self.holds_lease() else Timestamp(0)
+
+    async def statement_snapshot(self) -> Timestamp:
+        """A snapshot for a statement: no acknowledged commit is later. Other statements may have the same one."""
+        snapshot = self.try_snapshot()
+        if snapshot:
+            return snapshot
+        if self.copies.are_known and self.holds_lease():
+            floor = self.oracle.last
+            self.snapshots.pin(floor)  # the answer is at least this, and its versions must stay while it is under way
+            try:
+                snapshot = (await self.copies.ask_for_snapshot().wait()).timestamp
+            finally:
+                self.snapshots.unpin(floor)
+            if self.holds_lease():
+                return snapshot
+        return await self.oracle.next()
 
     def newest_timestamp(self) -> Timestamp:
         """A timestamp above all versions and pending commits' floors in the shards led here, at this moment; or 0."""

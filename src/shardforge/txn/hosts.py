@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 import random
+import shutil
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import cast
 
 from shardforge.config import Config
@@ -17,12 +19,20 @@ from shardforge.shard.host.host import FilesOf, Host
 from shardforge.shard.log.consensus import Timing
 from shardforge.shard.replica.context import ReplicaOptions
 from shardforge.shard.replica.replica import Replica
+from shardforge.shard.sharing.machine import Machine
+from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.shard.state.descriptor import initial_shards
 from shardforge.storage.engine import Compression
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.open_files import budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.mirror import RocksMirror
 from shardforge.txn.lost_metadata import make_metadata_anew
+
+MIRRORS = "mirrors"
+"""The folder in which mirrors keep RocksDB's messages."""
+MIRRORS_SHARE = 8
+"""Mirrors may take an eighth of a process's memory."""
 
 logger = logging.getLogger("shardforge.store")
 
@@ -45,13 +55,26 @@ def replica_options(config: Config) -> ReplicaOptions:
     )
 
 
-def files_on_disk(directory: DataDirectory, config: Config) -> FilesOf:
-    """Opens shards in their folders, sharing cache and memtable memory."""
+def engine_memory(config: Config) -> SharedMemory:
+    """The block cache and the memtables' budget of one process."""
     storage = apportioned(config).storage
     data_files = budget_of_process(config.sql.max_connections).data_files
-    memory = SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size, data_files)
-    compression = cast("Compression", storage.compression)  # the configuration checks the choice
+    return SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size, data_files)
+
+
+def files_on_disk(directory: DataDirectory, config: Config, shared: SharedMemory | None = None) -> FilesOf:
+    """Opens shards in their folders, sharing cache and memtable memory."""
+    memory = shared or engine_memory(config)
+    compression = cast("Compression", config.storage.compression)  # the configuration checks the choice
     return lambda descriptor: DiskFiles(directory, descriptor.id, memory, compression)
+
+
+def mirroring_on_disk(directory: DataDirectory, config: Config, memory: SharedMemory, machine: Machine) -> Mirroring:
+    """Opens the shards of the machine's other processes, with the block cache of this one."""
+    scratch = directory.path / MIRRORS
+    shutil.rmtree(scratch, ignore_errors=True)  # what a killed process has left
+    bytes_max = machine.bytes + apportioned(config).cluster.memory // MIRRORS_SHARE
+    return Mirroring(machine, lambda _owner, _shard, path: RocksMirror(Path(path), scratch, memory), bytes_max)
 
 
 def report_failure(replica: Replica, error: Exception) -> None:
@@ -71,6 +94,7 @@ def open_host(
     in_memory: FilesOf | None = None,
     forked: Shelf | None = None,
     on_failure: Callable[[Replica, Exception], None] = report_failure,
+    memory: SharedMemory | None = None,
 ) -> Host:
     """The replicas of a node's directory, or of memory, where `in_memory` may keep them, and `forked` those of splits.
 
@@ -88,7 +112,7 @@ def open_host(
     else:
         make_metadata_anew(directory, node)
         shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
-        files_of = files_on_disk(directory, config)
+        files_of = files_on_disk(directory, config, memory)
     options = replica_options(config)
     host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure)
     host.lost.update(lost)

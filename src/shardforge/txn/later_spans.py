@@ -17,6 +17,7 @@ from shardforge.scheduler.waiting import settle
 from shardforge.shard.calls.messages import Scanned, ScanSpans
 from shardforge.shard.client.client import Shard
 from shardforge.shard.client.router import Router
+from shardforge.shard.sharing.copies import Copies
 from shardforge.txn.scan import CHUNK_MAX, Chunk
 
 SHARDS_MAX: Final = 16
@@ -28,10 +29,11 @@ _Ended: TypeAlias = asyncio.Future[Scanned | DatabaseError]
 class LaterSpans:
     """The next spans of a scan by shard, and the rows that were fetched of them before their turn."""
 
-    def __init__(self, spans: list[Bounds], router: Router[Shard], timestamp: Timestamp) -> None:
+    def __init__(self, spans: list[Bounds], router: Router[Shard], copies: Copies, timestamp: Timestamp) -> None:
         self.fetched: dict[int, tuple[Chunk, bytes]] = {}
         self._spans = spans
         self._router = router
+        self._copies = copies
         self._numbers: dict[Shard, list[int]] = {}
         self._sorted = 0
         self._timestamp = timestamp
@@ -52,21 +54,20 @@ class LaterSpans:
         return left
 
     def ask_others(self, shard: Shard, current: int, call: ScanSpans) -> None:
-        """Send such a call to the other remote shards that have later spans. `of` has sorted those."""
+        """Send such a call to the other remote shards with later spans, or prepare their copies. `of` comes first."""
         for other in list(self._numbers):
             if other is shard or other in self._sent or len(self._sent) >= SHARDS_MAX:
                 continue
             if other.retired or not other.tenure or other.local is not None or other.reader(self._timestamp):
                 continue
             numbers = self.of(other, current)
-            if numbers:
+            if numbers and self._copies.prepare(other, self._timestamp) is None:
                 ended = self._sent[other] = asyncio.get_running_loop().create_future()
                 spans = [self._spans[number] for number in numbers]
                 other.call(replace(call, spans=spans), partial(self._answered, other, numbers, ended))
 
     def _answered(self, shard: Shard, numbers: list[int], ended: _Ended, page: Scanned | DatabaseError) -> None:
         if isinstance(page, Scanned):
-            shard.offer(self._timestamp, page.index)
             self.fetched.update(zip(numbers, page.parts, strict=False))
         settle(ended, page)
 

@@ -1,6 +1,7 @@
-"""Reads of the newest committed rows, for a statement amid which nobody else runs. No snapshot is allocated for it.
+"""Reads of the newest committed rows, for a statement amid which nobody else runs.
 
-Its snapshot is the moment in which it runs. Whatever is not known in that moment raises DeclinedError.
+While it reads only leaders in this process, its snapshot is the moment in which it runs. Other processes do not stand
+still, so for copies it needs a timestamp. Whatever is not known at once raises DeclinedError.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Sequence
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import ROWS, DeclinedError, yield_point
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.point_reads import try_version
 from shardforge.txn.reader import Reader
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.scan import UNLIMITED, Scan
@@ -23,16 +25,21 @@ class Newest(Reader):
         super().__init__(coordinator)
         self._within: Transaction | None = None
         self._no_writes = self.writes
+        self._timestamp = Timestamp(0)
 
-    def enter(self, transaction: Transaction | None) -> None:
-        """Read within a transaction from now on, and see its writes; None: outside any."""
-        self._within = transaction
+    def enter(self, transaction: Transaction | None, timestamp: Timestamp) -> None:
+        """Read within a transaction from now on, and see its writes; None: outside any. The timestamp may be 0."""
+        self._within, self._timestamp, self.missing = transaction, timestamp, None
         self.writes = self._no_writes if transaction is None else transaction.writes
 
     def _value(self, key: bytes) -> bytes | None:
-        within = self._within
-        entry = self.coordinator.try_newest(key) if within is None else within.try_newest(key)
+        within, coordinator = self._within, self.coordinator
+        if self._timestamp and key not in self.writes.values:
+            entry = try_version(coordinator.router.shard_of(key), key, self._timestamp)
+        else:
+            entry = coordinator.try_newest(key) if within is None else within.try_newest(key)
         if entry is None:
+            self.missing = coordinator.router.shard_of(key)
             raise DeclinedError
         return entry[1]
 
@@ -56,8 +63,8 @@ class Newest(Reader):
     def open_scan(
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
-        """A scan at the last timestamp that was given. No version is newer, and a commit under way declines it."""
-        self.snapshot = self.coordinator.newest_timestamp()
+        """A scan at the last timestamp that was given. A commit under way declines it."""
+        self.snapshot = self._timestamp or self.coordinator.newest_timestamp()
         if not self.snapshot or not (self._within is None or self._within.sees_newest):
             raise DeclinedError
         return super().open_scan(spans, most, reverse=reverse)

@@ -7,7 +7,8 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from shardforge.ids import Bounds, Timestamp
-from shardforge.shard.replica.reader import ShardReader
+from shardforge.shard.client.client import Shard
+from shardforge.shard.replica.reader import VersionReader
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.chunks import chunks_of, count_spans
@@ -35,6 +36,8 @@ class Reader(ABC):
         """What was read, where COMMIT has to check that."""
         self.passes_gap: Callable[[Gap], None] | None = None
         """The callback for missing rows, where it reads past damaged files."""
+        self.missing: Shard | None = None
+        """The last shard that a read had to wait for. A query that has declined can have its copy prepared."""
 
     @abstractmethod
     async def read_timestamp(self) -> Timestamp:
@@ -54,8 +57,8 @@ class Reader(ABC):
         """A scan of the spans, own writes included. What does not pass the remote filter may be left out."""
         return SpanScan(self, self.coordinator, spans, most, reverse, remote_filter)
 
-    def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> ShardReader | None:
-        """The replica on this node that has the whole span at a timestamp, but for its pending commits."""
+    def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> VersionReader | None:
+        """The replica on this machine that has the whole span at a timestamp, but for its pending commits."""
         shard, _, high = self.coordinator.router.part(start, end)
         return shard.reader(timestamp) if start < end == high else None
 

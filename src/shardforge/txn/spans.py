@@ -1,7 +1,7 @@
 """A transaction's scan of spans, part by part: a part is what one shard holds of a span.
 
-Over the versions of a part lie the transaction's own writes. A replica on this node is read with one iterator for all
-its spans, if it has every commit that concerns the reader. Any other part is asked of its leader, together with the
+Over the versions of a part lie the transaction's own writes. A replica on this machine is read with one iterator for
+all its spans, if it has every commit that concerns the reader. Any other part is asked of its leader, together with the
 later spans of the same shard, a page of rows a call.
 Invariant: the iterator shows a moment at which no pending commit hid anything of the part from this reader. Whatever is
 prewritten later allocates a timestamp above the reader's, so one look at the pending commits is enough.
@@ -20,7 +20,7 @@ from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
 from shardforge.shard.calls.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
 from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.local import INTENTS_MAX
-from shardforge.shard.replica.reader import ShardReader, overlaid
+from shardforge.shard.replica.reader import VersionReader, overlaid
 from shardforge.shard.state.command import KeyValue
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -75,7 +75,7 @@ class SpanScan(Scan):
         self._overlay: list[KeyValue] = []
         """What lies over the rest of the part, the next key last."""
         self._walk: Walk | None = None
-        self._walked: ShardReader | None = None
+        self._walked: VersionReader | None = None
         self._quiet = False
         """Whether no commit was under way in the shard when the walk was taken, so that it serves all spans."""
         self._page = 0
@@ -89,7 +89,7 @@ class SpanScan(Scan):
             versions = self._begun = VersionScan(self._timestamp, self.reverse)
         found: Chunk = []
         self.numbers = []
-        waited = False
+        waited: Shard | None = None
         while len(found) < goal and (self._first < self._last or self._number + 1 < len(self.spans)):
             if versions.is_due:
                 if found:
@@ -109,10 +109,14 @@ class SpanScan(Scan):
                 continue
             if found:
                 break
+            self._view.missing = shard
             takes_long()
-            if shard is not None and not waited and await shard.catches_up(self._timestamp):
-                waited = True
-                continue
+            if shard is not None and shard is not waited:
+                waited, prepared = shard, self._coordinator.copies.prepare(shard, self._timestamp)
+                if prepared is not None:
+                    self._ask_ahead(shard, goal)
+                    await prepared.wait()
+                    continue
             try:
                 await (self._begin_streamed() if shard is None else self._ask(shard, found, goal))
             except MovedError:
@@ -204,20 +208,20 @@ class SpanScan(Scan):
         if self._low >= self._high:
             self._shard = None
 
-    # ---- a replica on this node ------------------------------------------------------------------
+    # ---- a replica on this machine ---------------------------------------------------------------
 
-    def _reader(self, shard: Shard) -> ShardReader | None:
+    def _reader(self, shard: Shard) -> VersionReader | None:
         """The replica here, if no pending commit hides any of the part. The walk stays only if it shows as much."""
         reader, walk = shard.reader(self._timestamp), self._walk
         if reader is None or (walk is not None and reader is self._walked and self._quiet):
             return reader
-        if reader.pending.commits and reader.pending.visible_in(self._low, self._high, self._timestamp):
+        if not reader.knows_span(self._low, self._high, self._timestamp):
             return None
         if walk is not None and not (reader is self._walked and walk.is_current()):
             self._drop_walk()
         return reader
 
-    def _read_here(self, reader: ShardReader, versions: VersionScan, found: Chunk, goal: int) -> bool:
+    def _read_here(self, reader: VersionReader, versions: VersionScan, found: Chunk, goal: int) -> bool:
         """Read on in the part. False: files are damaged."""
         count = min(goal - len(found), self._left)
         low, high = self._low, self._high
@@ -230,8 +234,8 @@ class SpanScan(Scan):
             walk = self._walk
             if walk is None:
                 end = mvcc.history_span(self._low, self._high)[1]
-                walk = self._walk = reader.engine.walk(end, thorough=versions.stuck)
-                self._walked, self._quiet = reader, not reader.pending.commits
+                walk = self._walk = reader.readable.walk(end, thorough=versions.stuck)
+                self._walked, self._quiet = reader, reader.is_quiet
             versions.aim(low, high)
             rows = versions.read(walk, reader.gaps, count)
         except DamageError:
@@ -257,25 +261,31 @@ class SpanScan(Scan):
             return
         if self._later is not None and await self._later.arrive(shard):
             return
-        numbers: list[int] = []
-        asked, remote = [(self._low, self._high)], shard.local is None
-        # A message costs as much as many rows, so pages grow faster than goals do.
-        size = min(max(goal, self._page), CHUNK_MAX)
-        data = self._remote_filter.data if remote and self._remote_filter is not None else b""
-        if remote and self._view.streamed is None and self._number + 1 < len(self.spans):
-            later = self._later = self._later or LaterSpans(self.spans, self._coordinator.router, self._timestamp)
-            numbers = later.of(shard, self._number)
-            asked += [self.spans[number] for number in numbers]
-            if goal > 1 or self._page:  # one row is likely to be found in the first shard
-                later.ask_others(
-                    shard, self._number, ScanSpans((), self._timestamp, self.reverse, self.most, size, data)
-                )
-        page: Scanned = await shard.ask(ScanSpans(asked, self._timestamp, self.reverse, self.most, size, data))
-        self._page = 4 * size
-        shard.offer(self._timestamp, page.index)
+        numbers = self._ask_ahead(shard, goal)
+        asked = [(self._low, self._high), *[self.spans[number] for number in numbers]]
+        call = self._call_for(asked, goal, remote=shard.local is None)
+        page: Scanned = await shard.ask(call)
+        self._page = 4 * call.rows_max
         if self._later is not None:
             self._later.fetched.update(zip(numbers, page.parts[1:], strict=False))
         self._take(found, *page.parts[0])
+
+    def _call_for(self, spans: Sequence[Bounds], goal: int, *, remote: bool) -> ScanSpans:
+        # A message costs as much as many rows, so pages grow faster than goals do.
+        size = min(max(goal, self._page), CHUNK_MAX)
+        data = self._remote_filter.data if remote and self._remote_filter is not None else b""
+        return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data)
+
+    def _ask_ahead(self, shard: Shard, goal: int) -> list[int]:
+        """The scan is about to wait for a shard, so ask the others too. Return the places of that one's later spans."""
+        if shard.local is not None or self._view.streamed is not None or self._number + 1 >= len(self.spans):
+            return []
+        coordinator = self._coordinator
+        later = self._later or LaterSpans(self.spans, coordinator.router, coordinator.copies, self._timestamp)
+        self._later, numbers = later, later.of(shard, self._number)
+        if goal > 1 or self._page:  # one row is likely to be found in the first shard
+            later.ask_others(shard, self._number, self._call_for((), goal, remote=True))
+        return numbers
 
     def _take_fetched(self, later: LaterSpans, found: Chunk) -> bool:
         """Take the rows of the current span, if they have come with those of an earlier one."""

@@ -42,6 +42,7 @@ class Store:
         self.coordinator = coordinator = Coordinator(
             services.client,
             services.oracle,
+            services.copies,
             membership,
             snapshots,
             services.leaders.waits,
@@ -116,6 +117,7 @@ class Store:
             "roll_calls_total": leaders.counters.reclaims,
             "timestamp_requests_total": self.services.authority.requests,
             "replica_reads_total": self.client.replica_reads,
+            **self.services.copies.metrics(),
             "shards": len(self.router.shards),
             "splits_total": self.host.counters.splits,
             "merges_total": self.host.counters.merges,

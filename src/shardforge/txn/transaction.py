@@ -209,7 +209,9 @@ class Transaction(Reader):
                 await self.past_timestamp()
             allocated = coordinator.oracle.try_next()
             if allocated is None:
-                allocated = await coordinator.oracle.next_snapshot()
+                # The product's own work, and the check of a past time, need a timestamp that is as new as the clock.
+                is_own = self.definitions is None or self.as_of
+                allocated = await (coordinator.oracle.next() if is_own else coordinator.statement_snapshot())
             coordinator.membership.check()
             if self.as_of:
                 allocated = await coordinator.past(self.as_of, allocated)
@@ -240,7 +242,7 @@ class Transaction(Reader):
         if self.reads is not None:
             self.reads.keys[key] = None
         found = try_version(self.coordinator.router.shard_of(key), key, timestamp)
-        return (await values_at(self.coordinator.client, (key,), timestamp))[0] if found is None else found[1]
+        return (await values_at(self.coordinator, (key,), timestamp))[0] if found is None else found[1]
 
     def try_newest(self, key: bytes) -> Entry | None:
         """Return the row for a READ COMMITTED statement that reads nothing but `key`, or None if `get` is needed.
@@ -260,7 +262,7 @@ class Transaction(Reader):
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return what `get` would return for each of the keys, in their order."""
-        return await get_many(self, self.coordinator.client, keys)
+        return await get_many(self, keys)
 
     # ---- locks -----------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from shardforge.backup.recovery import restore
 from shardforge.errors import DatabaseError
 from shardforge.raft.state import Raft
 from shardforge.shard.calls.messages import OnePhaseCommit
-from shardforge.shard.client.client import Shard
+from shardforge.shard.copies.copy import Copy
 from shardforge.shard.host.lease import Lease
 from shardforge.sim.clients import REFUSED, rows_of
 from shardforge.sim.cluster import MAX_STALENESS_MS
@@ -166,7 +166,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "replicas that are not waited for": (
         a_replica_lags_behind_a_read_index,
-        mutated(Shard.reader, "copy.machine.applied >= self._offer[1]", "True"),
+        mutated(Copy._prove, "offers[count - 1].index > applied", "False"),
     ),
     "reading at a closed timestamp before its entries are applied": (
         a_follower_falls_behind,

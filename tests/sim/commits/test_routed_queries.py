@@ -106,7 +106,7 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (a_join_leads_to_a_second_shop, confinement._compared_with, " and value.column in joined", ""),
     (a_block_keeps_its_snapshot, queries._sees_committed, "not transaction.sees_newest or ", ""),
     (a_block_has_renamed_a_label, queries.route_query, "session.overlay is not None", "False"),
-    (a_committed_row_is_still_an_intent, SpanScan._reader, "reader.pending.commits and", "False and"),
+    (a_committed_row_is_still_an_intent, SpanScan._reader, "not reader.knows_span(", "False and ("),
     (the_rows_move_to_a_child_unannounced, CatalogStore.is_in_force, "not self.has_pending_ddl() and ", ""),
     (
         a_label_is_renamed_while_the_rows_are_on_their_way,

@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from shardforge.shard.calls.messages import LockNext, ScanSpans
-from shardforge.shard.client.client import Shard
 from shardforge.shard.leader import locking, reads
 from shardforge.txn import statement_locks
 from shardforge.txn.row_locks import RowLocks
@@ -146,11 +145,11 @@ async def a_transaction_deletes_the_parent_that_it_has_locked(cluster: Cluster) 
 
 
 MUTANTS = {
-    a_replica_lags_behind_its_read_index: (Shard.expect, "(timestamp, index), timestamp", "(timestamp, 0), timestamp"),
+    a_replica_lags_behind_its_read_index: (reads.read_index, "leader.machine.applied", "0"),
     a_commit_is_under_way_when_the_snapshot_is_allocated: (
-        reads._read_index,
-        " and leader.closed_below(timestamp) == timestamp",
-        "",
+        reads.read_index,
+        "commit.hides_from(call.timestamp)",
+        "False",
     ),
     the_answer_with_the_value_is_lost: (locking.lock_next, "holder.allocated is None", "True"),
     a_row_that_waits_holds_no_parent: (RowLocks.take, "self.drop_ahead()", "pass"),

@@ -187,7 +187,8 @@ class ClusterController:
         founders: Mapping[NodeId, str],
         address: str,
         version: str,
-        observers: Collection[NodeId] = (),
+        observers: Collection[NodeId],
+        machines: Mapping[NodeId, NodeId],
     ) -> None:
         """Learn who the members are; before anybody was noted the founders, some as observers. Raises DatabaseError."""
         await self.map.load()
@@ -195,7 +196,10 @@ class ClusterController:
         self._raiser.version = max(stored, self._peering.gate.version)  # a new or a salvaged meta shard lacks the row
         now_us = self._clock.wall_us()
         # All at once: who is not in the address book is not spoken to, and could not acknowledge the next.
-        first = [Member(n, at, ACTIVE, "", version, now_us, n in observers) for n, at in founders.items()]
+        first = [
+            Member(n, at, ACTIVE, "", version, now_us, n in observers, "", machines.get(n))
+            for n, at in founders.items()
+        ]
         unstored = self._raiser.version if self._raiser.version > stored else None
         await self._put(*([] if self.members else first), version=unstored)
         [own] = [member for member in self.members if member.id == self._host.node]

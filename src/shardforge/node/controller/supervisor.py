@@ -34,6 +34,8 @@ class Founders(NamedTuple):
 
     addresses: Mapping[NodeId, str]
     observers: Collection[NodeId] = ()
+    machines: Mapping[NodeId, NodeId] = {}
+    """The first process of each further one."""
 
 
 class Supervisor:
@@ -98,9 +100,9 @@ class Supervisor:
                     log.error("the cluster's controller ended on a mistake", exc_info=error)
 
     async def _begin(self, controller: ClusterController) -> None:
-        founders, address = self._founders, self._peering.address()
+        founders, address, release = self._founders, self._peering.address(), self._peering.release
         await retry(
-            lambda: controller.begin(founders.addresses, address, self._peering.release, founders.observers),
+            lambda: controller.begin(founders.addresses, address, release, founders.observers, founders.machines),
             Backoff(ROUND_SECONDS, ROUND_SECONDS),
             self._clock,
             when=any_error("the cluster is not looked after yet", logging.WARNING),

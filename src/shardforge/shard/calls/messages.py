@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
 import msgspec
 
 from shardforge.errors import ConsensusError
-from shardforge.ids import INFINITY, Bounds, NodeId, ShardId, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, NodeId, Timestamp, TxnId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.locks.key_spans import SpanLock
 from shardforge.shard.locks.locks import LockStrength
@@ -101,8 +101,8 @@ class Found(Answer, frozen=True, tag=103):
     """The versions of the first keys, at least of one."""
 
     versions: Sequence[Entry]
-    index: int
-    """The read index: a replica that has applied this entry has every commit up to the timestamp. 0: there is none."""
+    unused: int = 0
+    """Release 0.4.0 needs this field, and takes 0 for the absence of a read index."""
 
 
 class ScanSpans(Call["Scanned"], frozen=True, tag=2):
@@ -120,7 +120,7 @@ class Scanned(Answer, frozen=True, tag=104):
     """For each of the first spans, its rows and the bound up to which it was read."""
 
     parts: Sequence[tuple[list[Pair], bytes]]
-    index: int
+    unused: int = 0
 
 
 class ScanPastDamage(Call["Salvaged"], frozen=True, tag=23):
@@ -551,9 +551,9 @@ class Allocate(Call["News"], frozen=True, tag=30):
     after: Timestamp = Timestamp(0)
     segment: Timestamp = INFINITY
     """The newest segment of the caller's timeline."""
-    reader: NodeId = NodeId(0)
-    shards: Sequence[tuple[ShardId, int]] = ()
-    """Shards whose replicas on the node `reader` will be read, each with its tenure at the controller's process."""
+    unused_node: int = 0
+    unused_shards: Sequence[tuple[int, int]] = ()
+    """By these two fields, release 0.4.0 asks for read indexes. It does without them."""
 
 
 class Reserve(Call["News"], frozen=True, tag=31):
@@ -594,5 +594,4 @@ class News(Answer, frozen=True, tag=130):
     horizon: Horizon | None = None
     segments: Sequence[Segment] | None = ()
     """What the caller's timeline lacks up to `last`; None if the answer does not tell."""
-    indexes: Sequence[int] = ()
-    """The read index of the last timestamp in each of an `Allocate`'s shards, as `Found.index`. It may be empty."""
+    unused: Sequence[int] = ()

@@ -24,10 +24,11 @@ from shardforge.shard.calls.messages import Answer, Call, Close, Location, Moved
 from shardforge.shard.calls.replies import Awaited, Later, Reply
 from shardforge.shard.client.door import Door
 from shardforge.shard.client.router import Router
+from shardforge.shard.copies.copy import Copy
 from shardforge.shard.host.host import Host
-from shardforge.shard.replica.reader import ShardReader
+from shardforge.shard.replica.reader import VersionReader
 from shardforge.shard.replica.replica import Replica
-from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, META_START, ShardDescriptor, Span
+from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.transport.wire import ANSWERS, METHOD, Returned, decode, encode
 
 A = TypeVar("A", bound=Answer)
@@ -45,11 +46,6 @@ BACKOFF: Final = Backoff(PAUSE_SECONDS_MIN, 0.25)
 LOCATE_SECONDS: Final = 0.5
 COPY_SECONDS: Final = 2.0
 """How long a follower is given to catch up, for work that reads its files."""
-APPLY_SECONDS: Final = 0.005
-"""How long a reader waits for its replica to apply entries that it has, before it asks the leader."""
-READ_SHARDS_MAX: Final = 16
-UNREAD_ALLOCATIONS_MAX: Final = 32
-"""A shard's read index stops coming with timestamps after this many allocations without a read of the shard."""
 
 
 class Shard:
@@ -75,19 +71,16 @@ class Shard:
         """When the span's next leader last said that it is still finding its intents."""
         self.listeners: list[Callable[[], None]] = []
         """These are called when the handle is retired."""
+        self.copy: Copy | None = None
+        """The replica on this machine that is read in place of a leader in another process."""
+        self.misses = 0
+        """How many reads have found no copy since `missed_ns`. `sharing/copies.py` opens one when they are many."""
+        self.missed_ns = 0
         self._client = client
-        self._copy: ShardReader | None = None
-        self._copied = 0
-        """The replica on this node has every commit up to this timestamp."""
-        self._offer = (0, 0)
-        """A later timestamp, and the entry that the replica must apply before it can be read at that timestamp."""
-        self._expected = 0
-        """The timestamp up to which the leader has told the replica to apply at once."""
-        self.unread_allocations = 0
 
     def retire(self) -> None:
         """End this handle, because another one has taken its place. Its waiting calls get MovedError."""
-        self.retired, self.local, self.leader, self._copy = True, None, None, None
+        self.retired, self.local, self.leader, self.copy = True, None, None, None
         for remote in [remote for remote in self._client.unanswered.values() if remote.shard is self]:
             remote.moved()
         for listener in self.listeners:
@@ -116,60 +109,23 @@ class Shard:
             return await answer.wait()
         return answer if isinstance(answer, Answer) else await answer
 
-    # ---- reads of this node's replica ------------------------------------------------------------
+    # ---- reads on this machine -------------------------------------------------------------------
 
-    def reader(self, timestamp: int) -> ShardReader | None:
-        """Return a reader of this node's replica if that can be read at a timestamp, or else None.
+    def reader(self, timestamp: int) -> VersionReader | None:
+        """Return a reader of a replica on this machine if that can be read at a timestamp, or else None.
 
-        The replica then has every commit up to the timestamp, except for those that the reader's `pending` names.
+        The replica then has every commit up to the timestamp, on each key that the reader `knows`.
         """
         leader = self.leader
         if leader is not None:
             return leader if leader.reads_at(timestamp) else None
-        copy = self._copy
-        if copy is None or not copy.is_current() or timestamp < copy.machine.collected:
-            return None
-        if timestamp > self._copied and copy.machine.applied >= self._offer[1]:
-            self._copied = self._offer[0]
-        if timestamp > self._copied:
-            return None
-        self._client.replica_reads += 1
-        self.unread_allocations = 0
-        return copy
-
-    def offer(self, timestamp: int, index: int) -> None:
-        """Note the read index that the leader has named for a timestamp. The index 0 means that it has named none."""
-        if not index or self.leader is not None or self.retired:
-            return
-        if self._copy is None or not self._copy.is_current():
-            replica = self._client.host.find(self.id)
-            if replica is None or not replica.is_whole or replica.descriptor.epoch != self.descriptor.epoch:
-                return
-            self._copy, self._copied = ShardReader(replica), 0
-        if timestamp > self._offer[0]:
-            self._offer = timestamp, index
-        self._client.note_read(self)
-
-    def expect(self, timestamp: int, index: int) -> None:
-        """Note a read index that has come with its timestamp. The leader has told the replica to apply that entry."""
-        copy = self._copy
-        if index and copy is not None and timestamp > self._offer[0]:
-            if copy.machine.applied >= self._offer[1]:
-                self._copied = self._offer[0]
-            self._offer, self._expected = (timestamp, index), timestamp
-
-    async def catches_up(self, timestamp: int) -> bool:
-        """Wait briefly for the entry that `expect` has noted. Return True if `reader` may succeed now."""
-        copy, index = self._copy, self._offer[1]
-        if copy is None or not self._copied < timestamp <= self._expected or not copy.is_current():
-            return False
-        applied = Signal()
-        if copy.replica.group.last_index < index or not copy.machine.when_applied(index, applied.send):
-            return False
-        if await applied.wait(APPLY_SECONDS):
-            return True
-        self._expected = 0
-        return False
+        copy = self.copy
+        if copy is not None and copy.reads_at(timestamp):
+            self._client.replica_reads += 1
+            return copy
+        if copy is None or not copy.is_usable:
+            self._client.on_miss(self)
+        return None
 
     async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
         """Return this node's replica once its engine has all commits up to a timestamp, or None if it does not soon.
@@ -296,7 +252,8 @@ class ShardClient:
         """The leaders here that are finding their intents. Their tenure is still 0."""
         self.replica_reads = 0
         """How often a replica was read here that another node leads."""
-        self._read: list[Shard] = []
+        self.on_miss: Callable[[Shard], None] = lambda _shard: None
+        """This is called when a read has found neither the leader nor a copy here."""
         self._nodes = nodes
         self._clock = clock
         self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
@@ -311,6 +268,10 @@ class ShardClient:
     def is_alone(self) -> bool:
         """Whether this node knows of no other."""
         return all(node == self.host.node for node in self._nodes())
+
+    def distance_seconds(self, node: NodeId) -> float:
+        """Return how much longer than usual an answer from a far node is waited for."""
+        return self.host.surroundings.longer_us.get(node, 0) / 1e6
 
     def failure(self, shard: Shard) -> Exception | None:
         """Return the error that has stopped a shard's replica here, if no other node can lead that shard."""
@@ -338,23 +299,6 @@ class ShardClient:
             remote.silence += seconds
             if remote.framed and remote.silence >= ANSWER_SECONDS:
                 remote.take(None)
-
-    # ---- read indexes that come with timestamps --------------------------------------------------
-
-    def note_read(self, shard: Shard) -> None:
-        """Note that a read had to call the leader although this node has a replica, which a read index would open."""
-        shard.unread_allocations = 0
-        if shard.node == self.router.shard_of(META_START).node and shard not in self._read:
-            self._read = [*self._read, shard][-READ_SHARDS_MAX:]
-
-    def read_lately(self) -> list[Shard]:
-        """Return the shards whose read indexes are worth asking for with the next timestamp."""
-        for shard in self._read:
-            shard.unread_allocations += 1
-        self._read = [
-            shard for shard in self._read if shard.unread_allocations <= UNREAD_ALLOCATIONS_MAX and not shard.retired
-        ]
-        return self._read
 
     # ---- calls that follow moves -----------------------------------------------------------------
 
@@ -425,7 +369,7 @@ class ShardClient:
             self.learn(location)
         for node in self._nodes():
             if node != self.host.node and node not in self._searches:
-                seconds = LOCATE_SECONDS + self.host.surroundings.longer_us.get(node, 0) / 1e6
+                seconds = LOCATE_SECONDS + self.distance_seconds(node)
                 asked = self._searches[node] = self.network.call(node, LOCATE, b"", seconds)
                 asked.add_done_callback(partial(self._located, node))
 

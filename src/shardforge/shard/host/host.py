@@ -125,6 +125,7 @@ class Host:
         self.surroundings = Surroundings(clock.monotonic_ns() // 1000 + self.timing.election_timeout_us + LONGER_US_MAX)
         self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self._member_of)
         self.clockwork = Clockwork(self, clock)
+        self.cache_memory = CacheMemory(options.cache_bytes)
         passes = Passes(blocking)
         self.turns = Turns(clock, passes.run)
         self._with = ReplicaContext(
@@ -142,7 +143,7 @@ class Host:
             self._merged,
             self._keeps_logs,
             self.disk,
-            CacheMemory(options.cache_bytes),
+            self.cache_memory,
             passes,
             self.turns,
             self.sleep,

@@ -7,6 +7,8 @@ Source: Ongaro's thesis, section 6.4.1.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from shardforge.ports import Clock
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.member import FOREVER_US
@@ -22,10 +24,21 @@ class Lease:
         self._now_ns = clock.monotonic_ns
         self._until_us = 0
         self._endless = False
+        self._watcher: Callable[[int], None] | None = None
+
+    def watch(self, watcher: Callable[[int], None] | None) -> None:
+        """Tell `watcher` the lease's end, now and whenever it is looked up or dropped."""
+        self._watcher = watcher
+        self._tell()
+
+    def _tell(self) -> None:
+        if self._watcher is not None:
+            self._watcher(self._until_us)
 
     def drop(self) -> None:
         """Forget the lease's end, so that the next `held` looks it up again."""
         self._until_us, self._endless = 0, False
+        self._tell()
 
     def held(self, upkeep: bool = False) -> bool:
         """Return whether the lease is held now. A call for `upkeep` serves no client, so the node stays at rest."""
@@ -38,4 +51,5 @@ class Lease:
                 self._host.sleep.catch_up()
             self._until_us = self._replica.lease_until_us(now_us)
             self._endless = self._until_us == FOREVER_US
+            self._tell()
         return now_us < self._until_us

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import INFINITY, Bounds, NodeId, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
 from shardforge.scheduler.fast_paths import failures
 from shardforge.scheduler.yielding import (
     ROWS,
@@ -26,6 +26,7 @@ from shardforge.scheduler.yielding import (
     yield_now,
     yield_point,
 )
+from shardforge.shard.calls.copy_messages import AskReadIndex, ReadIndex
 from shardforge.shard.calls.messages import (
     DECLINED,
     Changed,
@@ -53,6 +54,7 @@ from shardforge.shard.calls.messages import (
     Versions,
     VersionsIn,
 )
+from shardforge.shard.copies.pending_keys import running
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid, too_old
 from shardforge.shard.state.command import KeyValue, intent_at
@@ -92,19 +94,12 @@ def _admit(leader: Leader, timestamp: Timestamp) -> None:
         leader.oracle.hear(timestamp)
 
 
-def _read_index(leader: Leader, timestamp: Timestamp) -> int:
-    _admit(leader, timestamp)
-    return leader.machine.applied if timestamp != INFINITY and leader.closed_below(timestamp) == timestamp else 0
-
-
-def read_index_for(reader: NodeId, leader: Leader | None, tenure: int, timestamp: Timestamp) -> int:
-    """The read index of a timestamp that was just allocated, or 0. The reader's replica is told to apply that entry."""
-    if leader is None or leader.tenure != tenure or not leader.reads_at(timestamp):
-        return 0
-    index = _read_index(leader, timestamp)
-    if index:
-        leader.replica.group.tell_commits(reader)
-    return index
+def read_index(leader: Leader, call: AskReadIndex) -> ReadIndex:
+    """Say when a follower may be read at a timestamp, and tell it to apply that entry. It waits for no commit."""
+    _admit(leader, call.timestamp)
+    leader.replica.group.tell_commits(call.owner)
+    commits = [commit for commit in leader.pending.commits.values() if commit.hides_from(call.timestamp)]
+    return ReadIndex(call.timestamp, leader.machine.applied, [running(commit) for commit in commits])
 
 
 # ---- keys ----------------------------------------------------------------------------------------
@@ -146,7 +141,7 @@ def read_keys(leader: Leader, call: ReadKeys) -> Found | Coroutine[Any, Any, Fou
             found.append(leader.try_version(key, call.timestamp))
     except LargeRowError:
         return _read_keys_slowly(leader, call)
-    return Found(found, _read_index(leader, call.timestamp))
+    return Found(found)
 
 
 async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
@@ -161,7 +156,8 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
             break
         if not len(found) % (4 * ROWS):
             await yield_now()
-    return Found(found, _read_index(leader, call.timestamp))
+    _admit(leader, call.timestamp)
+    return Found(found)
 
 
 # ---- spans ---------------------------------------------------------------------------------------
@@ -202,7 +198,7 @@ def _small_page(leader: Leader, call: ScanSpans) -> Scanned:
                 break
     finally:
         page.close()
-    return Scanned(parts, _read_index(leader, call.timestamp))
+    return Scanned(parts)
 
 
 async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
@@ -227,7 +223,8 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
             yield_point()
     finally:
         page.close()
-    return Scanned(parts, _read_index(leader, call.timestamp))
+    _admit(leader, call.timestamp)
+    return Scanned(parts)
 
 
 class _Page:

@@ -10,6 +10,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls import messages
+from shardforge.shard.calls.copy_messages import AskReadIndex
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
@@ -89,6 +90,7 @@ class Leaders:
         self.handle(
             messages.ReadKeys.answered_by(reads.read_keys),
             messages.ScanSpans.answered_by(reads.scan_spans),
+            AskReadIndex.answered_by(reads.read_index),
             messages.RunQuery.answered_by(reads.run_query),
             messages.ScanPastDamage.answered_by(reads.scan_past_damage),
             messages.IntentsIn.answered_by(reads.intents_in),

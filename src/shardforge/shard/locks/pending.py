@@ -21,6 +21,7 @@ PURE: whoever waits gives a callback.
 from __future__ import annotations
 
 import enum
+from abc import abstractmethod
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 
@@ -159,6 +160,22 @@ class PendingCommit:
                 callback()
 
 
+class PendingWatcher:
+    """Somebody who keeps other processes informed of a leader's pending commits."""
+
+    @abstractmethod
+    def prewritten(self, commit: PendingCommit) -> None:
+        """A pending commit was added, or has further keys. No timestamp was allocated for that yet (rule R1)."""
+
+    @abstractmethod
+    def removed(self, txn: TxnId) -> None:
+        """A pending commit is gone. The engine holds its outcome."""
+
+    @abstractmethod
+    def end(self) -> None:
+        """The tenure is over. The pending commits are about to be forgotten, though their outcomes are open."""
+
+
 class Pending:
     """The pending commits of one shard's leader, by key."""
 
@@ -169,6 +186,7 @@ class Pending:
         self.by_key: KeyTable[PendingCommit] = KeyTable()
         """The newest pending commit of each key; older, committed ones hang below it."""
         self.commits: dict[TxnId, PendingCommit] = {}
+        self.watcher: PendingWatcher | None = None
 
     def on(self, key: bytes) -> PendingCommit | None:
         """The newest pending commit of a key."""
@@ -192,7 +210,7 @@ class Pending:
         self.open(commit)
         if self.extend(commit, commit.keys):
             return True
-        del self.commits[commit.txn]
+        self.close(commit)
         return False
 
     def open(self, commit: PendingCommit) -> None:
@@ -204,6 +222,8 @@ class Pending:
         self.commits[commit.txn] = commit
         if commit.spans is not None:
             self.with_spans.append(commit)
+        if self.watcher is not None:
+            self.watcher.prewritten(commit)
 
     def extend(self, commit: PendingCommit, keys: Collection[bytes]) -> bool:
         """Set a pending commit on some of its keys. If another one on any is undecided, set none and return False.
@@ -235,6 +255,8 @@ class Pending:
         """Add further keys to a pending commit. No other undecided commit may have them."""
         commit.keys = commit.intents = commit._sorted = sorted([*commit.keys, *keys])
         self.extend(commit, keys)
+        if self.watcher is not None:
+            self.watcher.prewritten(commit)
 
     def remove(self, commit: PendingCommit) -> None:
         """Remove a pending commit, once the engine holds its outcome and that of those below it."""
@@ -249,6 +271,8 @@ class Pending:
             del self.commits[commit.txn]
             if commit.spans is not None:
                 self.with_spans.remove(commit)
+            if self.watcher is not None:
+                self.watcher.removed(commit.txn)
             commit.wake_waiters()
 
     def release(self, commit: PendingCommit, keys: Collection[bytes]) -> None:
@@ -281,6 +305,8 @@ class Pending:
 
     def clear(self) -> None:
         """Remove all pending commits, because the tenure is over. Their waiters are woken, and ask again."""
+        if self.watcher is not None:
+            self.watcher.end()
         commits = list(self.commits.values())
         self.commits.clear()
         self.by_key.clear()

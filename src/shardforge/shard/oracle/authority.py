@@ -84,6 +84,7 @@ class Authority:
         """Calls for timestamps, for monitoring."""
         self.on_roster: Callable[[Roster], None] = lambda roster: None
         self.on_timeline: Callable[[Timeline], None] = lambda timeline: None
+        self.on_begin: Callable[[ControllerState], None] = lambda state: None
         self.time_wanted = Signal()
         """Sent when timestamps begin to wait for a comparison of clocks."""
         self._host = host
@@ -97,12 +98,16 @@ class Authority:
         if state is not None and replica is state.meta:
             state.lease.drop()
             if replica.led_term != state.term:
+                # Work that still has this state must not speak for a later term.
+                state.lease.watch(None)
+                state.timestamps.watch(None)
                 self.state = None
 
     def begin(self, meta: Replica) -> None:
         """This node leads the meta shard. Raises DamageError."""
         if self.state is None:
             self.state = ControllerState(self._host, meta, self._clock, self.time_wanted.send)
+            self.on_begin(self.state)
             self.on_roster(meta.machine.ledger.roster)
             self.on_timeline(self.state.timeline)
             self.time_wanted.send()
@@ -181,6 +186,15 @@ class Authority:
         if state.timestamps.is_low(time_us):
             self._prepare(state, time_us)
         return state.timestamps.try_next(time_us)
+
+    def last(self) -> Timestamp:
+        """The last timestamp that was given. The caller holds the meta shard's lease."""
+        self.requests += 1
+        state = self.state
+        if state is None:
+            raise MovedError
+        state.lease.held()  # its end is looked up again if need be, for the processes that read it in shared memory
+        return state.timestamps.last
 
     def try_several(self, count: int) -> list[Timestamp] | None:
         """As `try_next`, for so many timestamps. One look at the lease and the clocks serves them all."""

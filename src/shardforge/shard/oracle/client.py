@@ -6,7 +6,6 @@ commit that has been acknowledged since. In the controller's own process a times
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,7 +16,7 @@ from shardforge.ids import NodeId, Timestamp
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.calls.messages import Allocate, Call, Leave, MovedError, News, Reserve
 from shardforge.shard.calls.replies import Awaited, Later, Reply, tell
-from shardforge.shard.client.client import Shard, ShardClient
+from shardforge.shard.client.client import ShardClient
 from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.state.descriptor import META_START
 from shardforge.shard.state.ledger import Roster
@@ -35,7 +34,6 @@ class _Request:
         """Each has the count of its timestamps."""
         self.since = Timestamp(0)
         """The newest timestamp that was known when it was sent."""
-        self.shards: list[Shard] = []
         self.awaited: Awaited | None = None
 
     def tell(self, outcome: Sequence[Timestamp] | DatabaseError) -> None:
@@ -64,8 +62,6 @@ class Oracle:
         self._tasks = tasks
         self._next: _Request | None = None
         """The request that has not been sent, and can be joined."""
-        self._reading = False
-        """Whether one of those who wait will read at its timestamp."""
         self._under_way: list[_Request] = []
         self._stopped = False
         self._dated = Timestamp(0)
@@ -170,31 +166,22 @@ class Oracle:
             return
         if self._next is None:
             self._next = _Request()
-            self._client.host.peers.stir()
+            self._client.host.peers.before_leaving(self._send_next)
         self._next.replies.append((count, reply))
 
-    async def next_snapshot(self) -> Timestamp:
-        """As `next`. The same message fetches the read indexes of shards that the controller's process leads."""
-        self._reading = True
-        return await self.next()
+    def _allocation(self, count: int, after: int = 0) -> Allocate:
+        return Allocate(self.roster.version, count, Timestamp(after), self.timeline.newest)
 
-    def _allocation(self, count: int, after: int = 0, shards: Sequence[Shard] = ()) -> Allocate:
-        tenures = [(shard.id, shard.tenure) for shard in shards]
-        return Allocate(
-            self.roster.version, count, Timestamp(after), self.timeline.newest, self._client.host.node, tenures
-        )
-
-    def send_next(self) -> None:
+    def _send_next(self) -> None:
         """The frames are about to leave, so nobody else can join."""
         request = self._next
         if request is not None and len(self._under_way) < UNDER_WAY_MAX:
-            request.since, request.shards = self.last, self._client.read_lately() if self._reading else []
-            self._next, self._reading = None, False
+            request.since, self._next = self.last, None
             self._under_way.append(request)
             self._send(request)
 
     def _send(self, request: _Request) -> None:
-        call = self._allocation(sum([count for count, _ in request.replies]), 0, request.shards)
+        call = self._allocation(sum([count for count, _ in request.replies]))
         reply = partial(self._answered, request)
         if self._stopped:
             reply(ConsensusError("the node is stopping"))
@@ -213,12 +200,10 @@ class Oracle:
             request.tell(news)
         else:
             self._take(news)
-            for shard, index in zip(request.shards, news.indexes, strict=False):
-                shard.expect(news.numbers[-1], index)
             request.tell(cast("Sequence[Timestamp]", news.numbers))
         self._under_way.remove(request)
-        if self._next is not None:  # not at once, because this may run amid `send_next`
-            asyncio.get_running_loop().call_soon(self._client.host.peers.stir)
+        if self._next is not None:
+            self._client.host.peers.before_leaving(self._send_next)
 
     def stop(self) -> None:
         """Refuse all who wait for timestamps, and all who come."""

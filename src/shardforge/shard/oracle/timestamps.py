@@ -14,6 +14,8 @@ PURE (time is an argument); `authority` makes windows and segments durable.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import ORIGIN, Segment, timestamp_in
 
@@ -24,7 +26,7 @@ WINDOW_US = 10_000_000
 class TimestampOracle:
     """Allocation inside a durable window."""
 
-    __slots__ = ("_last", "_reserved", "_segment", "_window", "unrecorded")
+    __slots__ = ("_last", "_reserved", "_segment", "_watcher", "_window", "unrecorded")
 
     def __init__(self, window: Timestamp) -> None:
         self.unrecorded: Segment | None = None
@@ -33,6 +35,17 @@ class TimestampOracle:
         self._last = window
         self._reserved = Timestamp(0)
         self._window = window
+        self._watcher: Callable[[int], None] | None = None
+
+    def watch(self, watcher: Callable[[int], None] | None) -> None:
+        """Tell `watcher` the last number now, and each further one before anybody else gets it."""
+        self._watcher = watcher
+        self._advance(self._last)
+
+    def _advance(self, last: int) -> None:
+        self._last = Timestamp(last)
+        if self._watcher is not None:
+            self._watcher(last)
 
     @property
     def last(self) -> Timestamp:
@@ -51,7 +64,7 @@ class TimestampOracle:
 
     def begin_segment(self, time_us: int, lowest: Timestamp) -> None:
         """Let a segment begin now, at a number that is not below `lowest`. A new cluster begins at its time."""
-        self._last = Timestamp(max(self._last + 1, lowest) if self._last else time_us)
+        self._advance(max(self._last + 1, lowest) if self._last else time_us)
         self._segment = self.unrecorded = Segment(self._last, time_us)
 
     def record(self, segment: Segment) -> None:
@@ -68,7 +81,7 @@ class TimestampOracle:
             allocated += 1
         if allocated > self._window or self.unrecorded is not None:
             return None
-        self._last = Timestamp(allocated)
+        self._advance(allocated)
         return self._last
 
     def reserve(self, distance_us: int) -> Timestamp | None:
@@ -84,7 +97,7 @@ class TimestampOracle:
         wanted = min(reserved, self._reserved)
         if wanted > self.position(time_us):
             self.begin_segment(time_us, wanted)
-        self._last = max(self._last, wanted)
+        self._advance(max(self._last, wanted))
 
     def is_low(self, time_us: int) -> bool:
         """Whether a window should be prepared now, so that nobody has to wait for it."""

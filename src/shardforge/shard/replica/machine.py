@@ -8,6 +8,7 @@ Invariant: each entry is applied once, and only an entry or a whole snapshot cha
 from __future__ import annotations
 
 import math
+from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeAlias
@@ -47,6 +48,22 @@ Opened: TypeAlias = tuple[Engine, ShardLog]
 """An engine and a log, as `ShardFiles.open` returns them."""
 
 
+class WriteWatcher:
+    """Somebody who keeps other processes informed of a replica's writes."""
+
+    @abstractmethod
+    def writing(self, index: int, keys: list[bytes], size: int) -> None:
+        """The entries up to `index` are about to be written in `size` bytes, with new versions of these keys."""
+
+    @abstractmethod
+    def written(self, index: int) -> None:
+        """The engine has taken them."""
+
+    @abstractmethod
+    def end(self) -> None:
+        """The engine is about to change in a way that keys do not describe."""
+
+
 class StateMachine:
     """The state of one replica of a shard."""
 
@@ -70,7 +87,9 @@ class StateMachine:
         """Whether engine and log are closed. A replica that cannot be opened again is still asked for metrics."""
         self.installing = False
         """Whether another node's state is replacing the engine. Nobody may read the engine meanwhile."""
-        self._writing_in_steps = False
+        self.writing_in_steps = False
+        """Whether a thread is writing an entry, so that the engine may be ahead of `applied`."""
+        self.watcher: WriteWatcher | None = None
         self.room = Room(context.clock, context.blocking, context.disk)
         self.pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
@@ -140,13 +159,16 @@ class StateMachine:
         for command in commands:
             application.apply(command)
         for file in application.files:
+            self._end_watch()
             keys = [mvcc.put_piece(file.first, number, None)[0] for number in range(file.pieces)]
             await self._blocking.run(partial(self.engine.link, keys))
 
     def carry_out(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
         """Apply the commands of the entry at `index` in one batch, and return their outcomes."""
         outcomes = self._compute(application, index, commands)
-        self.engine.write(application.finish(index))
+        writes = application.finish(index)
+        self._announce(application, index, writes)
+        self.engine.write(writes)
         self._written(application, index)
         return outcomes
 
@@ -159,14 +181,15 @@ class StateMachine:
         else:
             outcomes = self._compute(application, index, commands)
         writes = application.finish(index)
+        self._announce(application, index, writes)
         if application.has_pieces or _is_large(writes):  # a piece is synced
             steps = self.engine.write_in_steps(writes)
-            self._writing_in_steps = True
+            self.writing_in_steps = True
             try:
                 while await self._blocking.run(lambda: next(steps, _LAST)) is not _LAST:
                     pass
             finally:
-                self._writing_in_steps = False
+                self.writing_in_steps = False
         else:
             self.engine.write(writes)
         self._written(application, index)
@@ -208,6 +231,7 @@ class StateMachine:
         writes = application.finish(last)
         if _is_large(writes):
             return None
+        self._announce(application, last, writes)
         self.engine.write(writes)
         self._written(application, last)
         return outcomes
@@ -216,6 +240,7 @@ class StateMachine:
         assert index == self.applied + 1, "entries are applied in order, each once"
         outcomes = [application.apply(command) for command in commands]
         if application.cleared:
+            self._end_watch()
             self.cleared += 1
             for start, end in application.cleared:
                 self.engine.delete_span(start, end)
@@ -225,8 +250,23 @@ class StateMachine:
             self.engine.write_ahead(fragment.target, fragment.number, fragment.data)
         return outcomes
 
+    def _announce(self, application: Application, index: int, writes: Sequence[Write]) -> None:
+        """Tell the watcher of a batch before the engine takes it. So no mirror can get what it has not heard of."""
+        if self.watcher is None:
+            return
+        if application.files or application.merged or application.divided is not None:
+            self.watcher.end()
+        else:
+            self.watcher.writing(index, [version[0] for version in application.versions], _size_of(writes))
+
+    def _end_watch(self) -> None:
+        if self.watcher is not None:
+            self.watcher.end()
+
     def _written(self, application: Application, index: int) -> None:
         """Bring the memory up to date with a batch that the engine has just taken."""
+        if self.watcher is not None:
+            self.watcher.written(index)
         self.state = application.state(index)
         self.sealed = application.sealed
         if application.promised:
@@ -276,7 +316,7 @@ class StateMachine:
 
     def pin_applied_state(self) -> bytes | None:
         """Pin the state as of `applied`. Return None while a thread writes an entry, as the engine may be ahead."""
-        return None if self._writing_in_steps else self.pin_state()
+        return None if self.writing_in_steps else self.pin_state()
 
     async def snapshot_piece(self, pin: int, after: bytes, node: NodeId) -> tuple[bytes, bool]:
         """Return the next piece of a pinned state for the node that pulls it, and whether it is the last piece."""
@@ -284,6 +324,7 @@ class StateMachine:
 
     def forget_engine(self) -> None:
         """Drop what was cached of an engine that has been replaced, and read the new engine's horizons."""
+        self._end_watch()
         self.cache.clear()
         self.gaps.clear()
         self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
@@ -291,6 +332,7 @@ class StateMachine:
 
     async def install(self, staged: Engine, index: int) -> None:
         """Put another node's state, as of entry `index`, in the engine's place."""
+        self._end_watch()
         self.pins.close()
         old, log = self.engine, self.log
         self.installing = True
@@ -316,6 +358,7 @@ class StateMachine:
 
     async def release(self) -> None:
         """Close the log and the engine."""
+        self._end_watch()
         self._released = True
         self.pins.close()
         self._cache_memory.leave(self.cache)
@@ -324,8 +367,12 @@ class StateMachine:
 
 
 def _is_large(writes: Sequence[Write]) -> bool:
+    return _size_of(writes) > STEP_BYTES
+
+
+def _size_of(writes: Sequence[Write]) -> int:
     size = 0
     for _, value in writes:
         if value is not None:
             size += len(value)
-    return size > STEP_BYTES
+    return size

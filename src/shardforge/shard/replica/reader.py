@@ -1,24 +1,26 @@
-"""Reads of a replica's engine and row cache, for its leader and for a process that has the read index.
+"""Reads of a replica's engine and row cache.
 
 Invariant: what is returned is right for the reader's timestamp if no pending commit hid it at that moment. The caller
-looks at `pending` first (rule R2); a follower has no pending commits.
+asks `knows` first, or looks at `pending` (rule R2).
 """
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from shardforge.errors import QueryError
-from shardforge.ids import INFINITY, TxnId
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.yielding import preemptible, unbroken
 from shardforge.shard.locks.key_spans import PLACE_BYTES
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Intent, KeyValue, decode_intent, intent_at
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Engine, Outline, Pair, Snapshot, Sparse
-from shardforge.storage.newest_cache import ABSENT, Entry
+from shardforge.storage.engine import Engine, Outline, Pair, Readable, Snapshot, Sparse
+from shardforge.storage.gaps import Gaps
+from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 
@@ -59,26 +61,27 @@ def too_old() -> QueryError:
     )
 
 
-class ShardReader:
-    """Reads one replica, for as long as the replica keeps its present engine and span."""
+class VersionReader:
+    """Reads committed versions in an engine on this machine. Its subclasses know what that engine may still lack."""
 
-    def __init__(self, replica: Replica) -> None:
-        self.replica = replica
-        self.machine = machine = replica.machine
-        self.descriptor = machine.descriptor
-        self.engine = machine.engine
-        self.gaps = machine.gaps
-        self.writer_of = partial(_writer_of, self.engine)
-        self.pending = Pending(self.writer_of)
-        self._outline = Outline(self.engine)
-        self._cache = machine.cache
+    def __init__(self, readable: Readable, cache: NewestCache, gaps: Gaps) -> None:
+        self.readable = readable
+        self.gaps = gaps
+        self._outline = Outline(readable)
+        self._cache = cache
 
-    def is_current(self) -> bool:
-        """Whether the replica was not split, merged, replaced, removed or found damaged since."""
-        machine = self.machine
-        if machine.descriptor is not self.descriptor or machine.engine is not self.engine:
-            return False
-        return self.replica.group.failure is None and not machine.installing and self.engine.damage is None
+    @property
+    @abstractmethod
+    def is_quiet(self) -> bool:
+        """Whether the engine lacks no commit on any key, so that one iterator serves all spans."""
+
+    @abstractmethod
+    def knows(self, key: bytes, timestamp: int) -> bool:
+        """Whether the engine has every commit on a key up to a timestamp, or can get it without waiting."""
+
+    @abstractmethod
+    def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
+        """As `knows`, for all keys of a span. An iterator from before the call shows them only if it is current."""
 
     def newest(self, key: bytes) -> Entry:
         """Return the timestamp and value of the newest applied version, or (0, None). Raises LargeRowError."""
@@ -91,6 +94,45 @@ class ShardReader:
                 raise LargeRowError(entry[0])
             cache.fill(key, entry, cache.writes)
         return entry
+
+    def try_version(self, key: bytes, timestamp: int) -> Entry:
+        """The version in the engine as of `timestamp`."""
+        entry = self._cache.get(key) or self.newest(key)
+        if entry[0] <= timestamp:
+            return entry
+        found = mvcc.version_at(self.readable, key, timestamp)
+        return ABSENT if found is None else (found.timestamp, found.value)
+
+
+class ShardReader(VersionReader):
+    """Reads one replica, for as long as the replica keeps its present engine and span."""
+
+    def __init__(self, replica: Replica) -> None:
+        machine = replica.machine
+        super().__init__(machine.engine, machine.cache, machine.gaps)
+        self.replica = replica
+        self.machine = machine
+        self.descriptor = machine.descriptor
+        self.engine = machine.engine
+        self.writer_of = partial(_writer_of, self.engine)
+        self.pending = Pending(self.writer_of)
+
+    @property
+    def is_quiet(self) -> bool:
+        return not self.pending.commits
+
+    def knows(self, key: bytes, timestamp: int) -> bool:
+        return self.pending.on(key) is None
+
+    def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
+        return not self.pending.commits or not self.pending.visible_in(start, end, Timestamp(timestamp))
+
+    def is_current(self) -> bool:
+        """Whether the replica was not split, merged, replaced, removed or found damaged since."""
+        machine = self.machine
+        if machine.descriptor is not self.descriptor or machine.engine is not self.engine:
+            return False
+        return self.replica.group.failure is None and not machine.installing and self.engine.damage is None
 
     async def read_slowly(self, key: bytes, timestamp: int) -> Entry:
         """Read a large row at a timestamp, while other tasks run. Commits after this call's beginning are not seen."""
@@ -145,14 +187,6 @@ class ShardReader:
                     return None
                 deleted[key] = found.timestamp
         return deleted
-
-    def try_version(self, key: bytes, timestamp: int) -> Entry:
-        """The version in the engine as of `timestamp`."""
-        entry = self._cache.get(key) or self.newest(key)
-        if entry[0] <= timestamp:
-            return entry
-        found = mvcc.version_at(self.engine, key, timestamp)
-        return ABSENT if found is None else (found.timestamp, found.value)
 
     def newest_in(self, start: bytes, end: bytes) -> list[Pair]:
         """The newest applied rows of a span that has few."""

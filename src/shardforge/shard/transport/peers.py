@@ -45,8 +45,7 @@ class Peers:
     def __init__(self, network: Network, clock: Clock, on_raft: Callable[[NodeId, Sequence[Addressed]], None]) -> None:
         self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
         self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
-        self.on_leaving: Callable[[], None] = lambda: None
-        """This is called just before the frames leave, and may still add calls to them."""
+        self._last_calls: list[Callable[[], None]] = []
         self._on_raft = on_raft
         self._network = network
         self._clock = clock
@@ -92,7 +91,12 @@ class Peers:
         unsent.size += size
         return True
 
-    def stir(self) -> None:
+    def before_leaving(self, callback: Callable[[], None]) -> None:
+        """Have the frames leave soon, and call `callback` once just before. It may still add calls to them."""
+        self._last_calls.append(callback)
+        self._stir()
+
+    def _stir(self) -> None:
         """Note that there is more to send, and have the frames leave soon."""
         self._stirred = self._due or self._shared
         self._items += 1
@@ -101,7 +105,7 @@ class Peers:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _unsent_to(self, node: int) -> _Unsent:
-        self.stir()
+        self._stir()
         unsent = self._unsent.get(node)
         if unsent is None:
             unsent = self._unsent[node] = _Unsent()
@@ -114,7 +118,8 @@ class Peers:
             asyncio.get_running_loop().call_soon(self._flush)
             return
         try:
-            self.on_leaving()
+            while self._last_calls:
+                self._last_calls.pop(0)()
         finally:
             self._due = False
         frames, self._unsent, self._sent_ns = self._unsent, {}, now_ns

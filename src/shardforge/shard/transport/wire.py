@@ -11,6 +11,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
 from shardforge.shard.calls import messages as m
+from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, ReadIndex, SnapshotTime
 from shardforge.shard.calls.watch_messages import Pull, Pulled
 
 T = TypeVar("T")
@@ -26,7 +27,7 @@ AnyCall: TypeAlias = (
     | m.LockRow | m.LockFree | m.LockNext | m.LockSpans | m.Unlock
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
-    | m.Stream | m.UndoPrewrite | m.Order | Pull
+    | m.Stream | m.UndoPrewrite | m.Order | Pull | AskReadIndex | AskSnapshot
     | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
 )  # fmt: skip
 AnyAnswer: TypeAlias = (
@@ -35,7 +36,7 @@ AnyAnswer: TypeAlias = (
     | m.Portion | m.Measured | m.ClosedAt | m.Description
     | m.Granted | m.NextLocked | m.Prewritten | m.Decided | m.PendingTxns
     | m.ChangeMade | m.ChangeDeclined | m.QueryRows
-    | Pulled | m.News
+    | Pulled | m.News | ReadIndex | SnapshotTime
 )  # fmt: skip
 
 Envelope: TypeAlias = tuple[ShardId, int, int, bool, m.Call[m.Answer] | None]
@@ -62,6 +63,11 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 MOVED: Final = encode(m.Moved())
 WORKING: Final = encode(m.Working())
+
+
+def decoder_of(kind: type[T]) -> msgspec.msgpack.Decoder[T]:
+    """A decoder for the messages of a call that is too frequent for `rpc.calls.unpack`."""
+    return msgspec.msgpack.Decoder(kind)
 
 
 def decode(data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:

@@ -137,9 +137,9 @@ async def overlay_of(copy: TableCopy, position: Timestamp, coordinator: Coordina
     if len(own) + len(newer) > ROWS_MAX:
         raise NotCopiedError(_MANY)
     keys = sorted(newer)
-    seen = [*own.values(), *await values_at(coordinator.client, keys, view.snapshot)]
+    seen = [*own.values(), *await values_at(coordinator, keys, view.snapshot)]
     gone, added = [], []
-    for before, after in zip(await values_at(coordinator.client, [*own, *keys], position), seen, strict=True):
+    for before, after in zip(await values_at(coordinator, [*own, *keys], position), seen, strict=True):
         if before != after:
             gone += [before] if before is not None else []
             added += [after] if after is not None else []

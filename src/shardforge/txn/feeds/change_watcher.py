@@ -216,8 +216,8 @@ class ChangeWatcher:
 def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
     """Whether a leader in this process has nothing to tell. Queries pull, and a node may lead many shards."""
     watch = part.here
-    reader = None if watch is None or watch.ended or watch.hints else shard.reader(timestamp)
-    return shard.local is not None and reader is not None and not reader.pending.commits
+    reader = None if watch is None or watch.ended or watch.hints or shard.local is None else shard.reader(timestamp)
+    return reader is not None and reader.is_quiet
 
 
 def _joined(spans: Sequence[Bounds]) -> list[Bounds]:

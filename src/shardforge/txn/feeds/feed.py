@@ -234,7 +234,7 @@ class NetChanges:
 
         Without `any_number` it may raise UnknownChangesError.
         """
-        feed, client = self._feed, self._feed.coordinator.client
+        feed, coordinator = self._feed, self._feed.coordinator
         await feed.fill(until, any_number=any_number)
         async for hints in feed.hints(behind(feed.position), behind(until)):
             await run_preemptible(self._note, hints)
@@ -243,7 +243,8 @@ class NetChanges:
         for at in range(0, len(found.keys), BATCH):
             await yield_now(queued=True)
             keys = found.keys[at : at + BATCH]
-            old, new = await values_at(client, keys, self.since), await values_at(client, keys, feed.position)
+            old = await values_at(coordinator, keys, self.since)
+            new = await values_at(coordinator, keys, feed.position)
             for before, after in zip(old, new, strict=True):
                 if before != after:
                     found.old.extend(() if before is None else (before,))

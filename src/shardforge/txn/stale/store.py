@@ -43,7 +43,9 @@ class StaleStore:
         self._clock = services.clock
         self._replicas = Replicas(self._shards())
         self.router = self._replicas.router
-        self.coordinator = Coordinator(services.client, services.oracle, None, Snapshots(), LockWaits())
+        self.coordinator = Coordinator(
+            services.client, services.oracle, services.copies, None, Snapshots(), LockWaits()
+        )
         self.coordinator.stale = self._replicas
         host.reshape_listeners.append(self._on_reshaping)
         self.advance()

@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import DeclinedError, run_or_decline
+from shardforge.shard.client.client import Shard
 from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
@@ -43,11 +45,16 @@ class ShortQuery:
         scan = root.first_scan()
         self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
         self._executions_to_skip = 0
+        self._reads_copies = False
+        """Whether the query has met a copy before, so that it had better begin with a snapshot."""
 
     def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
-    ) -> list[Row] | MissingRow | None:
-        """Run the query, in a transaction or outside any. None means that it declines."""
+    ) -> list[Row] | MissingRow | Shard | None:
+        """Run the query, in a transaction or outside any. None means that it declines.
+
+        A shard means that the query could read that shard's copy, if it had a snapshot and the read index.
+        """
         if self._executions_to_skip:
             self._executions_to_skip -= 1
             return None
@@ -58,14 +65,30 @@ class ShortQuery:
                 return run_or_decline(_by_key, self, self._by_key, transaction, context, params)
             except DeclinedError:
                 return None
+        snapshot = Timestamp(0)
+        if self._reads_copies and _sees_newest(transaction):
+            snapshot = context.coordinator.try_snapshot()
+        return self.try_rows_at(snapshot, transaction, context, params)
+
+    def try_rows_at(
+        self, snapshot: Timestamp, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
+    ) -> list[Row] | Shard | None:
+        """As `try_rows`, by cursors. A snapshot other than 0 requires that the transaction `sees_newest`."""
         newest = context.newest
         if newest is None:
             newest = context.newest = Newest(context.coordinator)
-        newest.enter(transaction)
+        newest.enter(transaction, snapshot)
         try:
-            return self._step_cursors(Run(context, params, newest))
+            rows, missing = self._step_cursors(Run(context, params, newest)), newest.missing
         finally:
-            newest.enter(None)
+            newest.enter(None, Timestamp(0))
+        if rows is not None or missing is None or not _sees_newest(transaction) or self._executions_to_skip:
+            return rows
+        copy = missing.copy
+        if copy is None or not copy.is_usable or (snapshot and not copy.lacks_proof(snapshot)):
+            return None
+        self._reads_copies = True
+        return missing
 
     def _step_cursors(self, run: Run) -> list[Row] | None:
         run.seen_max, run.has_seen = READ_MAX, _decline
@@ -101,11 +124,15 @@ def _by_key(
     if key is None:
         return []
     entry = context.coordinator.try_newest(key) if transaction is None else transaction.try_newest(key)
-    if entry is not None:
-        return query.rows_of(context, ctx, key, entry[1])
-    if transaction is None or (transaction.sees_newest and not transaction.has_changed(key)):
-        return MissingRow(context, ctx, key)
-    return None
+    if entry is None:
+        if transaction is not None and (not transaction.sees_newest or transaction.has_changed(key)):
+            return None
+        entry = context.coordinator.try_newest_in_copy(key)
+    return MissingRow(context, ctx, key) if entry is None else query.rows_of(context, ctx, key, entry[1])
+
+
+def _sees_newest(transaction: Transaction | None) -> bool:
+    return transaction is None or transaction.sees_newest
 
 
 def _decline(run: Run) -> None:

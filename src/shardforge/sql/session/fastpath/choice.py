@@ -4,8 +4,10 @@ The plan says what is possible (`Executable.way`). The session's state and the p
 
     the plan's way    if                                                  the way taken
     read_by_key       the newest row is known in this process             read_by_key
+                      other statements wait for the same copy             parked_query
                       its leader has to be asked                          parked_read
     short_query       another process leads all its rows                  routed_query
+                      a copy needs a snapshot or its read index           parked_query
                       else                                                short_query
     one_row           the change is a whole transaction                   lone_change
                       the row can be locked in this process               one_row
@@ -20,14 +22,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from shardforge.shard.client.client import Shard
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey, OneRow
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
 from shardforge.sql.execute.fastpath.row_stores import InTransaction
 from shardforge.sql.execute.fastpath.short_query import ShortQuery
+from shardforge.sql.session.fastpath.parked_query import ParkedQuery
 from shardforge.sql.session.fastpath.parked_rows import ParkedChange, ParkedRead
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange
-from shardforge.sql.session.fastpath.routing.queries import route_query
+from shardforge.sql.session.fastpath.routing.queries import prefers_copy, route_query
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome, changed_one, selected
 from shardforge.sql.session.results.parked import Parked
@@ -105,9 +109,17 @@ def _try_query(
         if routed is not None:
             return routed
     rows = query.try_rows(session.open_transaction, context, params)
-    if isinstance(rows, MissingRow):
-        return ParkedRead(session, prepared, rows, query) if session.stale is None else None
-    return selected(prepared.columns, rows)
+    if not isinstance(rows, MissingRow) and not isinstance(rows, Shard):
+        return selected(prepared.columns, rows)
+    if session.stale is not None:
+        return None
+    if isinstance(rows, Shard):
+        return ParkedQuery(session, prepared, query, context, params, rows)
+    shard = session.coordinator.router.shard_of(rows.key)
+    # The mirror of a leader has just declined the key.
+    if prefers_copy(session, shard, rows.key) and shard.copy is not None and shard.copy.needs_read_index:
+        return ParkedQuery(session, prepared, query, context, params, shard)
+    return ParkedRead(session, prepared, rows, query)
 
 
 def _try_change(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge.encoding.keys import is_colocated
 from shardforge.errors import DatabaseError
 from shardforge.shard.calls.messages import ChangeDeclined, MovedError, QueryRows, RunQuery
 from shardforge.shard.client.client import Shard
@@ -40,9 +41,16 @@ def route_query(
     shard = coordinator.router.shard_of(prefix)
     if shard.local is not None or not shard.tenure or not _sees_committed(session.open_transaction, prefix):
         return None
+    if prefers_copy(session, shard, prefix):
+        return None
     backoff = route.backoff_at(shard.node)
     request = request_for(session, prepared, backoff, params, context.eval) if backoff.may_try() else None
     return None if request is None else RoutedQuery(session, prepared, shard, backoff, RunQuery(prefix, request))
+
+
+def prefers_copy(session: SessionState, shard: Shard, key: bytes) -> bool:
+    """Whether a query that one call would answer reads a copy here. Tables with a shard key spread their calls."""
+    return shard.local is None and not is_colocated(key) and session.coordinator.copies.is_better_than_a_call(shard)
 
 
 def _sees_committed(transaction: Transaction | None, prefix: bytes) -> bool:

@@ -1,0 +1,134 @@
+"""What transactions ask for in order to read on their own machine: a snapshot, and copies that are open at it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.ids import Timestamp
+from shardforge.rpc.calls import Calls
+from shardforge.scheduler.waiting import Tasks
+from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, SnapshotTime
+from shardforge.shard.calls.messages import Done
+from shardforge.shard.calls.replies import Later
+from shardforge.shard.client.client import Shard
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.reads import read_index
+from shardforge.shard.leader.service import Leaders
+from shardforge.shard.oracle.authority import Authority, ControllerState
+from shardforge.shard.sharing.loans import Loans
+from shardforge.shard.sharing.mirrors import Mirroring, Mirrors
+from shardforge.shard.sharing.read_indexes import ReadIndexes
+from shardforge.shard.sharing.snapshots import SnapshotSource
+from shardforge.versions import ClusterVersion
+
+OWN_MISSES: Final = 2
+"""A process reads its own follower from its second read of the shard on."""
+STREAK_MAX: Final = 16
+
+
+class Copies:
+    """The copies that one process reads, and those that it lends."""
+
+    def __init__(
+        self, leaders: Leaders, authority: Authority, calls: Calls, mirroring: Mirroring | None, tasks: Tasks
+    ) -> None:
+        """Without `mirroring`, the process reads only its own followers."""
+        client, oracle, clock = leaders.client, leaders.oracle, leaders.clock
+        self._leaders = leaders
+        self._authority = authority
+        self._client = client
+        self._gate = client.host.gate
+        self._clock = clock
+        self._machine = machine = None if mirroring is None else mirroring.machine
+        self._snapshots = SnapshotSource(client, oracle, clock, machine)
+        self._indexes = ReadIndexes(client, oracle, calls, clock, tasks)
+        self._mirrors: Mirrors | None = None
+        self._loans: Loans | None = None
+        if mirroring is not None:
+            self._mirrors = Mirrors(client, oracle, calls, clock, leaders.blocking, mirroring, tasks)
+            self._loans = Loans(leaders, mirroring.machine.own, calls, tasks)
+        self._last_read: Shard | None = None
+        self._streak = 0
+        """It rises while single keys are read in the same shard, and falls while the shard changes."""
+        client.on_miss = self._on_miss
+        authority.on_begin = self._on_controller
+        leaders.handle(AskSnapshot.answered_by(self._on_snapshot))
+
+    # ---- snapshots -------------------------------------------------------------------------------
+
+    @property
+    def are_known(self) -> bool:
+        """Whether all nodes know the calls for copies. Until then, each snapshot is allocated."""
+        return self._gate.allows(ClusterVersion.V0_5)
+
+    def try_snapshot(self) -> Timestamp:
+        """Return a timestamp that no acknowledged commit exceeds, or 0 if that takes a message."""
+        return self._snapshots.try_now()
+
+    def ask_for_snapshot(self) -> Later[SnapshotTime]:
+        """Ask for such a timestamp. The outcome is 57P03 if there is no controller for long."""
+        return self._snapshots.rounds.join()
+
+    def _on_snapshot(self, _meta: Leader, call: AskSnapshot) -> SnapshotTime:
+        answer = SnapshotTime(self._authority.last(), {})
+        for shard, tenure, owner in call.copies:
+            leader = self._leaders.led.get(shard)
+            if leader is not None and leader.tenure == tenure and leader.reads_at(answer.timestamp):
+                answer.indexes[shard] = tenure, read_index(leader, AskReadIndex(answer.timestamp, owner))
+        return answer
+
+    def _on_controller(self, state: ControllerState) -> None:
+        if self._machine is not None:
+            state.timestamps.watch(self._machine.own.post_timestamp)  # first, because the lease vouches for it
+            state.lease.watch(self._machine.own.post_lease)
+
+    # ---- copies ----------------------------------------------------------------------------------
+
+    def prepare(self, shard: Shard, timestamp: int) -> Later[Done] | None:
+        """Begin to open a shard's copy for a timestamp. None means that it is open, or that the leader is quicker."""
+        copy = shard.copy
+        if copy is None or not copy.lacks_proof(timestamp):
+            return None
+        self._snapshots.follow(shard)
+        return self._indexes.fetch(shard, copy, timestamp)
+
+    def is_better_than_a_call(self, shard: Shard) -> bool:
+        """Whether a query that one call would answer should read the shard's copy instead.
+
+        A follower needs a snapshot and a read index first. That pays only if other statements share both.
+        """
+        self._streak = min(self._streak + 1, STREAK_MAX) if shard is self._last_read else max(self._streak - 1, 0)
+        self._last_read, copy = shard, shard.copy
+        is_shared = 2 * self._streak > STREAK_MAX and (self._snapshots.rounds.is_busy or bool(self._client.unanswered))
+        if copy is not None and copy.is_usable:
+            return is_shared or not copy.needs_read_index
+        if is_shared or (self._machine is not None and self._machine.page_of(shard.node) is not None):
+            self._on_miss(shard)
+        return False
+
+    def _on_miss(self, shard: Shard) -> None:
+        """Count a read that has found no copy, and open one if such reads are frequent."""
+        shard.misses += 1
+        if shard.misses < OWN_MISSES or not shard.tenure or shard.retired or not self.are_known:
+            return
+        if self._indexes.own_copy(shard) is not None:
+            self._snapshots.follow(shard)
+        elif self._mirrors is not None and not shard.misses % self._mirrors.misses:
+            now_ns = self._clock.monotonic_ns()
+            if now_ns - shard.missed_ns < 1_000_000_000:
+                self._mirrors.want(shard)
+            shard.missed_ns = now_ns
+
+    # ---- figures ---------------------------------------------------------------------------------
+
+    @property
+    def memory(self) -> int:
+        """The bytes of the mirrors and of the shared memory."""
+        return 0 if self._mirrors is None else self._mirrors.memory
+
+    def metrics(self) -> dict[str, int]:
+        """Return the figures for monitoring."""
+        return {
+            "mirrors": 0 if self._mirrors is None else self._mirrors.count,
+            "replicas_lent": 0 if self._loans is None else self._loans.count,
+        }

@@ -1,0 +1,179 @@
+"""The owner's side of mirrors. While a replica is *lent*, its engine shows its writes, and a board has its notes.
+
+A loan costs a system call for each entry, so it lasts only while somebody asks for it.
+Invariant: a loan ends before anything happens to its replica that the notes cannot tell.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.errors import DatabaseError, StorageError
+from shardforge.ids import ShardId, TxnId
+from shardforge.ports import Blocking, Clock
+from shardforge.rpc.calls import NOTHING, Calls, Method
+from shardforge.scheduler.waiting import Tasks
+from shardforge.shard.copies.boards import PREWRITTEN, REMOVED, WRITING, Board, Page
+from shardforge.shard.copies.mirror import Lent
+from shardforge.shard.copies.pending_keys import running
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.service import Leaders
+from shardforge.shard.locks.pending import PendingCommit, PendingWatcher
+from shardforge.shard.replica.machine import WriteWatcher
+from shardforge.shard.replica.replica import Replica
+from shardforge.versions import ClusterVersion
+
+LEND: Final = Method("copies.lend", tuple[ShardId, int, int], Lent, 2.0, ClusterVersion.V0_5)
+"""Asks for a replica of a shard in an epoch. The last number is the tenure in which it has to lead, or 0."""
+KEEP: Final = Method("copies.keep", ShardId, NOTHING, 1.0, ClusterVersion.V0_5)
+"""Says that a mirror of a shard is still open."""
+LOAN_SECONDS: Final = 10
+"""A loan ends this long after the last word of its readers."""
+UNFLUSHED_BYTES_MAX: Final = 1 << 20
+"""A new mirror reads all that is not flushed, and keeps its event loop meanwhile."""
+
+
+class Loan:
+    """One replica on one board."""
+
+    def __init__(self, replica: Replica, leader: Leader | None, board: Board, number: int) -> None:
+        self.replica = replica
+        self.leader = leader
+        self.board = board
+        self.number = number
+        self.seconds_left = LOAN_SECONDS
+        self.is_flushed = False
+        """Whether mirrors can see what was written before the loan."""
+        self.is_over = False
+        self._engine = replica.machine.engine
+        self.name = self._engine.begin_showing()
+        board.post_written(replica.machine.applied)
+        replica.machine.watcher = _Writes(self)
+        if leader is not None:
+            leader.pending.watcher = _Commits(self)
+            leader.lease.watch(board.post_lease)
+
+    def end(self) -> None:
+        """Withdraw the board first, so that no reader trusts what follows."""
+        if self.is_over:
+            return
+        self.is_over = True
+        self.board.begin(self.board.generation + 1)
+        self.replica.machine.watcher = None
+        if self.leader is not None:
+            self.leader.pending.watcher = None
+            self.leader.lease.watch(None)
+        self._engine.end_showing()
+
+
+class _Writes(WriteWatcher):
+    def __init__(self, loan: Loan) -> None:
+        self._loan = loan
+
+    def writing(self, index: int, keys: list[bytes], size: int) -> None:
+        self._loan.board.post(WRITING, index, size, keys)
+
+    def written(self, index: int) -> None:
+        self._loan.board.post_written(index)
+
+    def end(self) -> None:
+        self._loan.end()
+
+
+class _Commits(PendingWatcher):
+    def __init__(self, loan: Loan) -> None:
+        self._loan = loan
+
+    def prewritten(self, commit: PendingCommit) -> None:
+        txn, floor, keys = running(commit)
+        self._loan.board.post(PREWRITTEN, txn, floor, keys)
+
+    def removed(self, txn: TxnId) -> None:
+        self._loan.board.post(REMOVED, txn, 0, None)
+
+    def end(self) -> None:
+        self._loan.end()
+
+
+class Loans:
+    """The replicas that one process lends."""
+
+    def __init__(self, leaders: Leaders, page: Page, calls: Calls, tasks: Tasks) -> None:
+        self._leaders = leaders
+        self._host = leaders.host
+        self._clock: Clock = leaders.clock
+        self._blocking: Blocking = leaders.blocking
+        self._page = page
+        self._tasks = tasks
+        self._loans: dict[ShardId, Loan] = {}
+        calls.answer(LEND, self._on_lend)
+        calls.answer(KEEP, self._on_keep)
+        self._host.listen(self._on_change)
+
+    @property
+    def count(self) -> int:
+        """The number of replicas that are lent."""
+        return len([loan for loan in self._loans.values() if not loan.is_over])
+
+    def _may_lend(self, replica: Replica) -> bool:
+        """On a disk that is short of room, RocksDB's log must not be what fills it."""
+        return replica.is_whole and replica.id not in self._host.frozen and not self._host.lacks_space()
+
+    def _on_change(self, replica: Replica) -> None:
+        loan = self._loans.get(replica.id)
+        if loan is not None and not self._may_lend(loan.replica):
+            loan.end()
+
+    async def _on_keep(self, shard: ShardId) -> None:
+        if shard in self._loans:
+            self._loans[shard].seconds_left = LOAN_SECONDS
+
+    async def _on_lend(self, asked: tuple[ShardId, int, int]) -> Lent:
+        shard, epoch, tenure = asked
+        replica, leader = self._host.find(shard), self._leaders.led.get(shard) if tenure else None
+        if replica is None or replica.descriptor.epoch != epoch or tenure != (0 if leader is None else leader.tenure):
+            raise _refusal(shard)
+        loan, machine = self._loan_of(replica, leader), replica.machine
+        if not loan.is_flushed or machine.statistics().get("memtable_bytes", 0) > UNFLUSHED_BYTES_MAX:
+            try:
+                await self._blocking.run(machine.engine.flush)
+            except (OSError, DatabaseError) as error:
+                loan.end()
+                replica.flusher.failed(error)
+            loan.is_flushed = True
+        if loan.is_over or machine.writing_in_steps:
+            raise _refusal(shard)
+        commits = [] if leader is None else [running(commit) for commit in leader.pending.commits.values()]
+        return Lent(loan.name, loan.number, loan.board.generation, loan.board.end, machine.applied, commits)
+
+    def _loan_of(self, replica: Replica, leader: Leader | None) -> Loan:
+        """Return the replica's loan. Begin one unless the present one will do. Raises StorageError."""
+        loan = self._loans.get(replica.id)
+        if loan is not None:
+            is_same = loan.replica is replica and (leader is None or leader is loan.leader)
+            if is_same and not loan.is_over and replica.machine.engine.is_showing:
+                loan.seconds_left = LOAN_SECONDS
+                return loan
+            loan.end()
+        used = {one.number for one in self._loans.values() if not one.is_over}
+        free = [number for number in range(len(self._page.boards)) if number not in used]
+        # A batch that a thread is writing was not announced.
+        if not free or replica.machine.writing_in_steps or not self._may_lend(replica):
+            raise _refusal(replica.id)
+        loan = self._loans[replica.id] = Loan(replica, leader, self._page.boards[free[0]], free[0])
+        _ = self._tasks.spawn(self._until_unwanted(loan))
+        return loan
+
+    async def _until_unwanted(self, loan: Loan) -> None:
+        try:
+            while loan.seconds_left > 0 and not loan.is_over and self._may_lend(loan.replica):
+                await self._clock.sleep(1)
+                loan.seconds_left -= 1
+        finally:
+            loan.end()
+            if self._loans.get(loan.replica.id) is loan:
+                del self._loans[loan.replica.id]
+
+
+def _refusal(shard: ShardId) -> StorageError:
+    return StorageError(f"shard {shard} cannot be lent at present", "55000")

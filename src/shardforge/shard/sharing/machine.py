@@ -1,0 +1,40 @@
+"""The processes of a machine, as one of them sees the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from shardforge.ids import NodeId, ShardId
+from shardforge.ports import MachineMemory
+from shardforge.shard.copies.boards import Page
+from shardforge.storage.engine import MirrorEngine
+
+NAME_BITS: Final = 62
+
+OpenMirror: TypeAlias = Callable[[NodeId, ShardId, str], MirrorEngine]
+"""Opens the engine that an owner shows under a name. It blocks, and raises DamageError."""
+
+
+class Machine:
+    """A machine whose processes share memory."""
+
+    def __init__(self, node: NodeId, memory: MachineMemory, name: int) -> None:
+        """This takes the process's page over, so it must come before the process opens its replicas.
+
+        `name` is a random number of `NAME_BITS` bits. So no board has the generation of one on a cloned machine.
+        """
+        self.pages = [Page(page) for page in memory.pages]
+        self.own = self.pages[memory.place]
+        self.first = self.pages[0]
+        """The page of the first process, which alone can be the controller."""
+        self.bytes = len(memory.pages[memory.place])
+        self.own.take_over(node, name)
+
+    def page_of(self, node: int) -> Page | None:
+        """Return the page of another process, or None if the node is this one or on another machine."""
+        return next((page for page in self.pages if page.node == node and page is not self.own), None)
+
+    def others_asked_ns(self) -> int:
+        """Return when another process has last asked for a snapshot."""
+        return max([page.asked_ns for page in self.pages if page is not self.own], default=0)

@@ -1,0 +1,150 @@
+"""Fetches the read index of a follower on this machine, and waits until the follower has applied it.
+
+Only the follower's own process asks the leader. The other processes ask that one, so a machine shares one question.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.ids import ShardId, Timestamp
+from shardforge.ports import Clock
+from shardforge.rpc.calls import NOTHING, Calls, Method
+from shardforge.scheduler.waiting import Signal, Tasks
+from shardforge.shard.calls.copy_messages import AskReadIndex, ReadIndex
+from shardforge.shard.calls.messages import DONE, Done
+from shardforge.shard.calls.replies import Later, Reply
+from shardforge.shard.client.client import Shard, ShardClient
+from shardforge.shard.copies.copy import Copy, OwnCopy
+from shardforge.shard.oracle.client import Oracle
+from shardforge.shard.replica.machine import StateMachine
+from shardforge.shard.sharing.rounds import Rounds
+from shardforge.versions import ClusterVersion
+
+APPLY_SECONDS: Final = 0.02
+"""How long readers wait for a follower to apply an entry. It may have to sync its log first."""
+OWNER_SECONDS: Final = 0.1
+"""How long readers wait for another process of their machine."""
+AVOIDED_NS: Final = 1_000_000_000
+"""After a wait in vain, the readers of a copy call the leader at once for this long."""
+
+READ_INDEX: Final = Method("copies.read_index", tuple[bytes, int, int], ReadIndex, OWNER_SECONDS, ClusterVersion.V0_5)
+"""Asks an owner for a read index that it has applied. It names the shard's first key, the tenure and the timestamp."""
+APPLIED: Final = Method("copies.applied", tuple[int, int], NOTHING, OWNER_SECONDS, ClusterVersion.V0_5)
+"""Asks an owner to answer when its replica of a shard has applied an entry."""
+
+
+def _lagging() -> ConsensusError:
+    return ConsensusError("the replica on this machine lags behind its leader")
+
+
+class _Questions:
+    """The questions for one copy."""
+
+    def __init__(self, owner: ReadIndexes, shard: Shard, copy: Copy) -> None:
+        self.copy = copy
+        self.rounds: Rounds[Done] = Rounds(owner.client.host.peers, partial(owner.begin_round, shard, self))
+        self.wanted = 0
+        """The newest timestamp that somebody waits for."""
+        self.asked = 0
+        """The timestamp that the last round will open."""
+        self.avoided_until_ns = 0
+
+
+class ReadIndexes:
+    """The questions of one process."""
+
+    def __init__(self, client: ShardClient, oracle: Oracle, calls: Calls, clock: Clock, tasks: Tasks) -> None:
+        self.client = client
+        self._oracle = oracle
+        self._calls = calls
+        self._clock = clock
+        self._tasks = tasks
+        self._questions: dict[Shard, _Questions] = {}
+        calls.answer(READ_INDEX, self._on_read_index)
+        calls.answer(APPLIED, self._on_applied)
+
+    def own_copy(self, shard: Shard) -> OwnCopy | None:
+        """Return the copy of a shard in this process. Make it first, if there is a follower that fits the handle."""
+        if isinstance(shard.copy, OwnCopy) and shard.copy.is_usable:
+            return shard.copy
+        host = self.client.host
+        replica = host.find(shard.id)
+        if replica is None or not replica.is_whole or replica.descriptor.epoch != shard.descriptor.epoch:
+            return None
+        if shard.retired or shard.leader is not None or (shard.copy is not None and shard.copy.is_usable):
+            return None
+        copy = shard.copy = OwnCopy(host.node, replica)
+        return copy
+
+    def fetch(self, shard: Shard, copy: Copy, timestamp: int) -> Later[Done] | None:
+        """Return the end of an attempt to open a copy for a timestamp, or None if the last attempts have failed."""
+        questions = self._questions.get(shard)
+        if questions is None or questions.copy is not copy:
+            if questions is None:
+                shard.listeners.append(partial(self._forget, shard))
+            questions = self._questions[shard] = _Questions(self, shard, copy)
+        if self._clock.monotonic_ns() < questions.avoided_until_ns:
+            return None
+        questions.wanted = max(questions.wanted, timestamp)
+        return questions.rounds.join_last() if timestamp <= questions.asked else questions.rounds.join()
+
+    def _forget(self, shard: Shard) -> None:
+        del self._questions[shard]
+
+    def begin_round(self, shard: Shard, questions: _Questions, reply: Reply[Done]) -> None:
+        """Serve all who wait for a copy. If a read index has come with their snapshot, only its entry is awaited."""
+        if not questions.copy.lacks_proof(questions.wanted):
+            reply(DONE)
+            return
+        offer = questions.copy.offer_for(questions.wanted)
+        questions.asked = self._oracle.last if offer is None else offer.timestamp
+        ended: Later[Done] = Later()
+        ended.settle_by(self._tasks.spawn(self._round(shard, questions, Timestamp(questions.asked), offer)))
+        ended.then(lambda _: reply(DONE))  # after a failure, the readers' own calls find out what is wrong
+
+    async def _round(self, shard: Shard, questions: _Questions, timestamp: Timestamp, offer: ReadIndex | None) -> Done:
+        copy = questions.copy
+        try:
+            if isinstance(copy, OwnCopy):
+                offer = offer or await shard.ask(AskReadIndex(timestamp, copy.owner))
+                copy.offer(offer)
+                await _applied(copy.machine, offer.index)
+            elif offer is None:
+                asked = shard.descriptor.span.start, shard.tenure, timestamp
+                method = READ_INDEX._replace(seconds=OWNER_SECONDS + self.client.distance_seconds(shard.node))
+                copy.offer(await self._calls.to(copy.owner, method, asked))
+            else:
+                await self._calls.to(copy.owner, APPLIED, (shard.id, offer.index))
+        except DatabaseError:
+            questions.avoided_until_ns = self._clock.monotonic_ns() + AVOIDED_NS
+            raise
+        return DONE
+
+    # ---- the owner's side ------------------------------------------------------------------------
+
+    async def _on_read_index(self, asked: tuple[bytes, int, int]) -> ReadIndex:
+        start, tenure, timestamp = asked
+        self._oracle.hear(timestamp)
+        shard = self.client.router.shard_of(start)
+        copy = self.own_copy(shard) if shard.tenure == tenure else None
+        if copy is not None and copy.lacks_proof(timestamp) and (attempt := self.fetch(shard, copy, timestamp)):
+            await attempt.wait()
+        if copy is None or copy.lacks_proof(timestamp) or copy.reached is None:
+            raise _lagging()
+        return copy.reached
+
+    async def _on_applied(self, asked: tuple[int, int]) -> None:
+        replica = self.client.host.find(ShardId(asked[0]))
+        if replica is None:
+            raise _lagging()
+        await _applied(replica.machine, asked[1])
+
+
+async def _applied(machine: StateMachine, index: int) -> None:
+    """Return when a replica has applied an entry. Raises ConsensusError if that takes long."""
+    applied = Signal()
+    if machine.when_applied(index, applied.send) and not await applied.wait(APPLY_SECONDS):
+        raise _lagging()

@@ -1,0 +1,76 @@
+"""One question at a time for all who need its answer. Whoever comes after it has left waits for the next one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Generic, TypeVar
+
+from shardforge.errors import DatabaseError
+from shardforge.shard.calls.replies import Later, Reply
+from shardforge.shard.transport.peers import Peers
+
+T = TypeVar("T")
+
+OVERLAP_SECONDS: Final = 0.005
+"""The next question leaves this long after one that has no answer yet. So nobody waits for two long round trips."""
+UNDER_WAY_MAX: Final = 4
+
+
+class Rounds(Generic[T]):
+    """The questions of one kind."""
+
+    def __init__(self, peers: Peers, ask: Callable[[Reply[T]], None]) -> None:
+        """`ask` sends a question, and gives its outcome to a reply."""
+        self._peers = peers
+        self._ask = ask
+        self._next: list[Later[T]] = []
+        self._under_way: list[list[Later[T]]] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether somebody waits."""
+        return len(self._next) > 0 or len(self._under_way) > 0
+
+    def join(self) -> Later[T]:
+        """Return the outcome of a question that leaves after this call."""
+        waiter: Later[T] = Later()
+        self._next.append(waiter)
+        if len(self._next) == 1:
+            self._plan()
+        return waiter
+
+    def join_last(self) -> Later[T]:
+        """Return the outcome of the question that has left last, for a caller who knows that it will do."""
+        if not self._under_way:
+            return self.join()
+        waiter: Later[T] = Later()
+        self._under_way[-1].append(waiter)
+        return waiter
+
+    def _plan(self) -> None:
+        if not self._under_way:
+            self._hurry()
+        elif self._timer is None and len(self._under_way) < UNDER_WAY_MAX:
+            self._timer = asyncio.get_running_loop().call_later(OVERLAP_SECONDS, self._hurry)
+
+    def _hurry(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._peers.before_leaving(self._send)
+
+    def _send(self) -> None:
+        if self._next:
+            waiters, self._next = self._next, []
+            self._under_way.append(waiters)
+            self._ask(partial(self._answered, waiters))
+
+    def _answered(self, waiters: list[Later[T]], outcome: T | DatabaseError) -> None:
+        self._under_way = [others for others in self._under_way if others is not waiters]
+        for waiter in waiters:
+            waiter.settle(outcome)
+        if self._next:
+            self._plan()

@@ -1,0 +1,171 @@
+"""Snapshots for statements: the controller's last timestamp, as it was at some moment after the statement began.
+
+On the controller's machine it stands in shared memory. Elsewhere it takes a question, which also fetches the read
+indexes of the shards that the controller's process leads. While several processes of a machine ask, the first process
+asks for all of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from functools import partial
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import NodeId, Timestamp
+from shardforge.ports import Clock
+from shardforge.rpc.calls import Method
+from shardforge.scheduler.waiting import settle
+from shardforge.shard.calls.copy_messages import AskSnapshot, CopyName, SnapshotTime
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.replies import Later, Reply
+from shardforge.shard.client.client import Shard, ShardClient
+from shardforge.shard.oracle.client import Oracle
+from shardforge.shard.sharing.machine import Machine
+from shardforge.shard.sharing.rounds import Rounds
+from shardforge.shard.state.descriptor import META_START
+from shardforge.shard.transport.wire import decode, decoder_of, encode
+from shardforge.versions import ClusterVersion
+
+SNAPSHOT: Final = Method("copies.snapshot", list[CopyName], SnapshotTime, 0.1, ClusterVersion.V0_5)
+"""Asks the machine's first process to ask the controller."""
+COMPANY_NS: Final = 5_000_000
+"""A process asks by way of the first one if another has asked within this time. A lone client saves that step."""
+AVOIDED_NS: Final = 1_000_000_000
+"""A first process that has not answered in time is left out for this long."""
+SHARDS_MAX: Final = 16
+UNREAD_ROUNDS_MAX: Final = 32
+"""A shard's read index stops coming with the snapshots after this many of them without a read of its copy."""
+
+_NAMES: Final = decoder_of(list[CopyName])
+_TIMES: Final = decoder_of(SnapshotTime)
+
+
+class _Followed:
+    """A copy whose read index comes with each snapshot."""
+
+    def __init__(self, shard: Shard) -> None:
+        self.shard = shard
+        self.reads = 0
+        self.unread_rounds = 0
+
+
+class SnapshotSource:
+    """The snapshots of one process."""
+
+    def __init__(self, client: ShardClient, oracle: Oracle, clock: Clock, machine: Machine | None) -> None:
+        self.rounds: Rounds[SnapshotTime] = Rounds(client.host.peers, self._ask)
+        self._client = client
+        self._oracle = oracle
+        self._clock = clock
+        self._machine = machine
+        self._followed: list[_Followed] = []
+        self._for_others: dict[CopyName, None] = {}
+        """The copies that other processes want read indexes for, in the next round."""
+        self._avoided_until_ns = 0
+        client.network.serve(SNAPSHOT.name, self._on_question)
+
+    def try_now(self) -> Timestamp:
+        """Return a snapshot if that takes no message, or else 0."""
+        allocated = self._oracle.try_next()
+        if allocated is not None:
+            return allocated
+        if self._machine is None:
+            return Timestamp(0)
+        last = self._machine.first.last_timestamp(self._clock.monotonic_ns() // 1000)
+        self._oracle.hear(last)
+        return Timestamp(last)
+
+    def follow(self, shard: Shard) -> None:
+        """Have a copy's read index come with the next snapshots, if the controller's process leads its shard."""
+        if shard.node == self._controller().node and all(one.shard is not shard for one in self._followed):
+            self._followed = [*self._followed, _Followed(shard)][-SHARDS_MAX:]
+
+    def _controller(self) -> Shard:
+        return self._client.router.shard_of(META_START)
+
+    # ---- a round ---------------------------------------------------------------------------------
+
+    def _ask(self, reply: Reply[SnapshotTime]) -> None:
+        names, self._for_others = self._for_others, {}
+        shards = self._read_lately(names)
+        take = partial(self._take, shards, reply)
+        first = self._first_process()
+        if first:
+            seconds = SNAPSHOT.seconds + self._client.distance_seconds(self._controller().node)
+            asked = self._client.network.call(first, SNAPSHOT.name, encode(list(names)), seconds)
+            asked.add_done_callback(partial(self._passed_on, list(names), take))
+        else:
+            self._ask_controller(list(names), take)
+
+    def _read_lately(self, names: dict[CopyName, None]) -> list[Shard]:
+        """Add the names of the copies that are followed, and return their shards. Drop those that nobody reads."""
+        kept: list[_Followed] = []
+        for one in self._followed:
+            shard, copy = one.shard, one.shard.copy
+            if copy is not None:
+                one.unread_rounds = one.unread_rounds + 1 if copy.reads == one.reads else 0
+                one.reads = copy.reads
+                if one.unread_rounds <= UNREAD_ROUNDS_MAX:
+                    kept.append(one)
+                    names[CopyName(shard.id, shard.tenure, copy.owner)] = None
+        self._followed = kept
+        return [one.shard for one in kept]
+
+    def _first_process(self) -> NodeId:
+        """Note that this process asks. Return the machine's first process if that is to ask instead, or else 0."""
+        machine = self._machine
+        if machine is None:
+            return NodeId(0)
+        now_ns = self._clock.monotonic_ns()
+        machine.own.post_asked(now_ns)
+        if machine.first is machine.own or machine.first.node == self._controller().node:
+            return NodeId(0)
+        has_company = now_ns - machine.others_asked_ns() < COMPANY_NS
+        return machine.first.node if has_company and now_ns >= self._avoided_until_ns else NodeId(0)
+
+    def _passed_on(self, names: list[CopyName], reply: Reply[SnapshotTime], asked: asyncio.Future[bytes]) -> None:
+        if asked.cancelled() or asked.exception() is not None:
+            self._avoided_until_ns = self._clock.monotonic_ns() + AVOIDED_NS
+            self._ask_controller(names, reply)
+        else:
+            reply(decode(asked.result(), _TIMES))
+
+    def _ask_controller(self, names: list[CopyName], reply: Reply[SnapshotTime]) -> None:
+        self._controller().call(AskSnapshot(names), partial(self._answered, names, reply))
+
+    def _answered(
+        self, names: list[CopyName], reply: Reply[SnapshotTime], outcome: SnapshotTime | DatabaseError
+    ) -> None:
+        if isinstance(outcome, MovedError):
+            self._ask_controller(names, reply)
+        else:
+            reply(outcome)
+
+    def _take(self, shards: list[Shard], reply: Reply[SnapshotTime], outcome: SnapshotTime | DatabaseError) -> None:
+        if isinstance(outcome, SnapshotTime):
+            self._oracle.hear(outcome.timestamp)
+            for shard in shards:
+                if shard.copy is not None and shard.id in outcome.indexes:
+                    tenure, index = outcome.indexes[shard.id]
+                    if tenure == shard.tenure:  # another process may have asked under a later one, after a split
+                        shard.copy.offer(index)
+        reply(outcome)
+
+    # ---- the first process's side ----------------------------------------------------------------
+
+    def _on_question(self, _sender: NodeId, body: bytes) -> Awaitable[bytes]:
+        names: list[CopyName] = decode(body, _NAMES)
+        self._for_others.update(dict.fromkeys(names))
+        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        later: Later[SnapshotTime] = self.rounds.join()
+        later.then(partial(_pass_back, answer))
+        return answer
+
+
+def _pass_back(answer: asyncio.Future[bytes], outcome: SnapshotTime | DatabaseError) -> None:
+    if isinstance(outcome, SnapshotTime):
+        settle(answer, encode(outcome))
+    elif not answer.done():
+        answer.set_exception(outcome)

@@ -1,0 +1,124 @@
+"""Simulated machines with several processes: their shared memory, and mirrors of engines that are in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from shardforge.ids import NodeId, ShardId
+from shardforge.ports import MachineMemory
+from shardforge.shard.copies.boards import BOARDS
+from shardforge.shard.host.host import Host
+from shardforge.shard.sharing.machine import Machine
+from shardforge.shard.sharing.mirrors import Mirroring
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, Pair
+from shardforge.storage.memory import MemoryEngine, MemorySnapshot, MemoryWalk
+
+PAGE_BYTES: Final = BOARDS * 4096
+"""So little that the ring overtakes a reader that pauses."""
+MIRRORS_BYTES: Final = 1 << 30
+
+
+def first_process(node: int, machines: int) -> NodeId:
+    """The first process of a node's machine. The first processes have the lowest ids."""
+    return NodeId((node - 1) % machines + 1)
+
+
+class SimMachine:
+    """What outlives the processes of a machine."""
+
+    def __init__(self, processes: int, clock_rate: float) -> None:
+        self.clock_rate = clock_rate
+        self.hosts: dict[NodeId, Host] = {}
+        """The last host of each process. One that has crashed has left its files."""
+        self.reads = 0
+        """How often its mirrors' engines were read."""
+        self._pages = [memoryview(bytearray(PAGE_BYTES)) for _ in range(processes)]
+
+    def mirroring(self, node: NodeId, place: int, name: int) -> Mirroring:
+        """Let a process that starts take its page over. It opens a mirror at its second read of a shard."""
+        return Mirroring(Machine(node, MachineMemory(self._pages, place), name), self._open, MIRRORS_BYTES, misses=1)
+
+    @contextmanager
+    def crashing(self, place: int) -> Iterator[None]:
+        """A process that is killed leaves its page as it is, whatever the simulator does in order to stop it."""
+        page = bytes(self._pages[place])
+        yield
+        self._pages[place][:] = page
+
+    def _open(self, owner: NodeId, shard: ShardId, _name: str) -> MemoryMirror:
+        replica = self.hosts[owner].find(shard)
+        if replica is None:
+            raise DamageError(f"node {owner} has no files of shard {shard}")
+        return MemoryMirror(replica.machine.engine, self)
+
+
+class MemoryMirror:
+    """A `MirrorEngine`. It sees a write only after a catch-up, and only while its engine shows its writes."""
+
+    def __init__(self, primary: Engine, machine: SimMachine) -> None:
+        assert isinstance(primary, MemoryEngine)
+        self.damage: DamageError | None = None
+        self._machine = machine
+        self._primary = primary
+        self._pairs = primary.pairs
+        self._state = self._snapshot()
+
+    def _snapshot(self) -> MemorySnapshot:
+        if self._primary.closed or self._primary.pairs is not self._pairs:
+            self.damage = DamageError("the engine was replaced")
+            raise self.damage
+        return self._primary.snapshot()
+
+    def catch_up(self) -> bool:
+        """Take the engine's present state."""
+        state = self._snapshot()
+        if self._primary.is_showing:
+            self._state = state
+        return True
+
+    def get(self, key: bytes) -> bytes | None:
+        """The value under exactly `key`."""
+        return self._state.get(key)
+
+    def first(self, start: bytes, end: bytes) -> Pair | None:
+        """The first pair of the span."""
+        self._machine.reads += 1
+        return self._state.first(start, end)
+
+    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        """The pairs of the span in key order, or against it."""
+        return self._state.scan(start, end, reverse=reverse)
+
+    first_stub = first
+    scan_stubs = scan
+
+    def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        """The keys of the span, in order."""
+        return (key for key, _ in self.scan(start, end))
+
+    def walk(self, end: bytes, *, thorough: bool = False) -> MemoryWalk:
+        """A walk over the state of the last catch-up."""
+        self._machine.reads += 1
+        return _MirrorWalk(self._state, lambda: self._state)
+
+    def usage(self) -> tuple[int, int]:
+        """It has no memory and no files of its own."""
+        return 0, 0
+
+    def close(self) -> None:
+        """Its snapshot ends when the last scan has let go of it."""
+
+
+class _MirrorWalk(MemoryWalk):
+    def __init__(self, state: MemorySnapshot, present: Callable[[], MemorySnapshot]) -> None:
+        super().__init__(state)
+        self._present = present
+
+    def is_current(self) -> bool:
+        return self._state is self._present()
+
+    def close(self) -> None:
+        """The state belongs to the mirror."""

@@ -1,0 +1,91 @@
+"""A short query that reads copies on this machine, and is parked until it has a snapshot and their read indexes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import Timestamp
+from shardforge.shard.calls.copy_messages import SnapshotTime
+from shardforge.shard.calls.messages import Done
+from shardforge.shard.client.client import Shard
+from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.context import Row
+from shardforge.sql.execute.fastpath.short_query import ShortQuery
+from shardforge.sql.session.fastpath.parked_call import ParkedCall
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.results.outcome import Outcome, selected
+from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.admission import is_still_admitted
+from shardforge.telemetry import ways
+
+SHARDS_MAX: Final = 3
+"""The query begins again for each shard that it has to wait for. Beyond this many it takes the ordinary way."""
+
+
+class ParkedQuery(ParkedCall):
+    """Outside a transaction it holds no table lock. It pins no snapshot, so a copy declines if versions are gone."""
+
+    def __init__(
+        self,
+        session: SessionState,
+        prepared: Prepared,
+        query: ShortQuery,
+        context: ExecContext,
+        params: Sequence[Any],
+        first: Shard,
+    ) -> None:
+        """`first` is the first shard that the query has found led elsewhere."""
+        super().__init__(session, prepared, ways.PARKED_QUERY)
+        self._query = query
+        self._context = context
+        self._params = params
+        self._snapshot = Timestamp(0)
+        self._awaited_shards = [first]
+        self._rows: list[Row] | None = None
+
+    def send(self) -> None:
+        """Get the snapshot."""
+        copies = self._session.coordinator.copies
+        self._snapshot = copies.try_snapshot()
+        if self._snapshot:
+            self._prepare_copy()
+        else:
+            self._awaited = copies.ask_for_snapshot().then(self._take_snapshot)
+
+    def _take_snapshot(self, answer: SnapshotTime | DatabaseError) -> None:
+        if isinstance(answer, DatabaseError):
+            self.wake(answer)
+        else:
+            self._snapshot = answer.timestamp
+            self._prepare_copy()
+
+    def _prepare_copy(self) -> None:
+        prepared = self._session.coordinator.copies.prepare(self._awaited_shards[-1], self._snapshot)
+        if prepared is None:
+            self._run(None)
+        else:
+            self._awaited = prepared.then(self._run)
+
+    def _run(self, _prepared: Done | DatabaseError | None) -> None:
+        """Run the query, unless DDL may have come between: its errors would be those of an outdated plan."""
+        session, found = self._session, None
+        try:
+            if is_still_admitted(session):
+                found = self._query.try_rows_at(self._snapshot, session.open_transaction, self._context, self._params)
+        except Exception as error:  # noqa: BLE001 - it belongs to this statement, and not to the frame that woke it
+            self.wake(error)
+            return
+        if isinstance(found, Shard):
+            if found not in self._awaited_shards and len(self._awaited_shards) < SHARDS_MAX:
+                self._awaited_shards.append(found)
+                self._prepare_copy()
+                return
+        else:
+            self._rows = found
+        self.wake()
+
+    def try_outcome(self) -> Outcome | None:
+        """Make the result of the rows."""
+        return selected(self._prepared.columns, self._rows)

@@ -1,0 +1,152 @@
+"""What reading copies saves, what it costs, and that no process holds the others of its machine up."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+
+import pytest
+
+from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot
+from shardforge.shard.calls.messages import Allocate, ReadKeys, RunQuery, ScanSpans
+from shardforge.shard.sharing.loans import LOAN_SECONDS
+from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PERIOD_LOOKS
+from shardforge.sim.run import simulate
+from shardforge.versions import OLDEST
+from tests.sim.copies.stage import ADD, BY_KEY, SCAN, Stage, play
+from tests.sim.scenes import SceneClient, now, until
+
+PERIOD_SECONDS = PERIOD_LOOKS * LOOK_SECONDS
+SEEDS = max(4, int(os.environ.get("SIM_SEEDS", "100")) // 4)
+WORKLOADS = ("append", "bank", "ddl", "register")
+
+
+def count_reading_calls(s: Stage) -> Counter[tuple[str, int]]:
+    """The calls for reads that leaders get from now on, by kind and sender."""
+    counts: Counter[tuple[str, int]] = Counter()
+
+    def watch(parcel) -> None:
+        kinds = (Allocate, AskReadIndex, AskSnapshot, ReadKeys, RunQuery, ScanSpans)
+        if not parcel.is_answer and isinstance(parcel.call, kinds):
+            counts[type(parcel.call).__name__, parcel.sender] += 1
+
+    s.cluster.world.watch = watch
+    return counts
+
+
+async def together(clients: list[SceneClient], *statements: str) -> None:
+    await asyncio.gather(*[client.run(*statements) for client in clients])
+
+
+def test_the_processes_of_a_lone_machine_read_without_a_message() -> None:
+    async def scene(s: Stage) -> None:
+        reader, counts = await s.warm_reader(2), count_reading_calls(s)
+        for count in range(1, 6):
+            await s.writer.run(ADD)
+            assert [await reader.value(query) for query in (BY_KEY, SCAN, "SELECT sum(n) FROM t")] == [count] * 3
+        assert not counts
+
+    play(scene, machines=1)
+
+
+@pytest.mark.parametrize("leader", [1, 3])
+def test_a_machine_asks_once_for_all_its_busy_processes(leader: int) -> None:
+    async def scene(s: Stage) -> None:
+        await s.cluster.lead(1, leader)
+        clients = [await s.warm_reader(node) for node in (2, 5, 8) for _ in range(6)]
+        await together(clients, *5 * (SCAN, BY_KEY))
+        counts = count_reading_calls(s)
+        await asyncio.gather(
+            s.writer.run(*20 * ["UPDATE t SET n = n + 1 WHERE id = 300"]), together(clients, *40 * (SCAN,))
+        )
+        assert {sender for kind, sender in counts if kind != "Allocate"} == {2}
+        assert counts.total() < len(clients) * 40 / 5
+
+    async def with_a_row_apart(s: Stage) -> None:
+        await s.writer.run("INSERT INTO t VALUES (300)")
+        await scene(s)
+
+    play(with_a_row_apart, processes=3)
+
+
+def test_a_lone_client_waits_for_one_round_trip() -> None:
+    async def scene(s: Stage) -> None:
+        reader, counts = await s.warm_reader(5), count_reading_calls(s)
+        await reader.run(SCAN, BY_KEY)
+        assert counts == {("AskSnapshot", 5): 1, ("ReadKeys", 5): 1}
+
+    play(scene)
+
+
+def test_a_first_process_that_stands_still_holds_nobody_up() -> None:
+    async def scene(s: Stage) -> None:
+        clients = [await s.warm_reader(node) for node in (5, 8)]
+        s.cluster.pause(2)
+        await s.writer.run(ADD)
+        began = now()
+        await together(clients, *20 * (SCAN,))
+        assert now() - began < 0.5
+        assert [await client.value(SCAN) for client in clients] == [1, 1]
+
+    play(scene, processes=3)
+
+
+def test_a_reader_that_stands_still_for_a_minute_holds_nobody_up() -> None:
+    async def scene(s: Stage) -> None:
+        await s.warm_reader(4)
+        s.cluster.pause(4)
+        began = now()
+        await s.writer.run(*100 * [ADD])
+        assert now() - began < 1
+        await asyncio.sleep(60)
+        assert not s.cluster[1].host.find(1).machine.engine.is_showing
+        s.cluster.resume(4)
+        await asyncio.sleep(2)
+        assert await (await s.warm_reader(4)).value(BY_KEY) == 100
+
+    play(scene)
+
+
+def test_a_mirror_and_its_loan_end_when_nobody_reads() -> None:
+    async def scene(s: Stage) -> None:
+        await s.warm_reader(2)
+        owner, reader = s.cluster[1].services.copies, s.cluster[2].services.copies
+        assert owner.metrics()["replicas_lent"] == reader.metrics()["mirrors"] > 0
+        await asyncio.sleep((IDLE_PERIODS_MAX + 1) * PERIOD_SECONDS + LOAN_SECONDS + 2)
+        assert (owner.metrics()["replicas_lent"], reader.metrics()["mirrors"]) == (0, 0)
+        assert not s.cluster[1].host.find(1).machine.engine.is_showing
+
+    play(scene, machines=1)
+
+
+def test_a_mirror_that_mostly_follows_writes_stays_closed() -> None:
+    async def scene(s: Stage) -> None:
+        reader = await s.warm_reader(2)
+        await s.writer.run("INSERT INTO t SELECT generate_series(1000, 1500)")
+        await until(lambda: s.copy_at(2) is None, PERIOD_SECONDS + 1)
+        for _ in range(30):
+            await reader.run(SCAN)
+            await asyncio.sleep(0.1)
+        assert s.copy_at(2) is None
+
+    play(scene, machines=1)
+
+
+@pytest.mark.interpreted
+def test_no_copy_is_read_before_the_version_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(s: Stage) -> None:
+        counts = count_reading_calls(s)
+        await together([await s.cluster.session(node) for node in (2, 4, 5)], *5 * (SCAN, BY_KEY))
+        assert {kind for kind, _ in counts} == {"Allocate", "ReadKeys", "ScanSpans"}
+        assert [s.copy_at(node) for node in (2, 4, 5)] == [None] * 3
+
+    monkeypatch.setattr("shardforge.node.controller.loop.NEWEST", OLDEST)
+    play(scene, version=OLDEST)
+
+
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.slow] * (seed > 0)) for seed in range(SEEDS)])
+def test_nothing_is_wrong_on_machines_under_all_faults(seed: int) -> None:
+    report = simulate(seed, minutes=0.15, workload=WORKLOADS[seed % len(WORKLOADS)], nodes=6, processes=2)
+    assert not report.violations, report
+    assert report.mirror_reads
