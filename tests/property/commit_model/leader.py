@@ -1,5 +1,6 @@
 """What the leader of a shard does for transactions, and what it remembers. The next tenure begins with nothing."""
 
+from tests.property.commit_model.copies import Board
 from tests.property.commit_model.lone_changes import LoneChanges
 from tests.property.commit_model.shard import (
     ABORTED,
@@ -33,6 +34,7 @@ class Leader:
         self.ended = set()  # whatever still arrives of these transactions is late
         self.newest = max(shard.rows[key][-1].at for key in shard.keys)  # the newest timestamp that it has met
         self.lone = LoneChanges(self)
+        self.board = Board(self)
 
     # ---- the calls -------------------------------------------------------------------------------
 

@@ -1,5 +1,6 @@
 """A process runs the transactions of its clients, and leads some shards."""
 
+from tests.property.commit_model.copies import Reader
 from tests.property.commit_model.leader import Leader
 from tests.property.commit_model.shard import CATALOG, LOST, GoneError, MovedError, RefusedError, Version
 
@@ -22,6 +23,7 @@ class Process:
         self.definition = Version(0, None, True)  # of the table
         self.notes = {}  # the DDL statements that want the table, each with its incarnation
         self.done = set()  # those that have had it
+        self.reader = Reader(self.world)
         if not self.broken("newcomers serve before they are listed"):
             self.world.roster[self.incarnation] = self
 

@@ -9,6 +9,7 @@ from tests.property.commit_model.world import World
 
 CHANGES = ("change", A), ("change", B)
 READS = ("read", A, B), ("read", B, A), ("read", A), ("read", B), ("read_stale", A, B)
+COPIES = ("read_copies", A, B), ("read_copies", B, A), ("read_copies", A)
 LOCKS = ("lock", A, UPDATE), ("lock", B, UPDATE), ("undo", A)
 NOWAIT = ("lock_nowait", A), ("lock_nowait", B)
 UNIQUES = ("insert", UNIQUE), ("delete", UNIQUE), ("read", UNIQUE, A)
@@ -31,9 +32,13 @@ class Theme(NamedTuple):
 
 THEMES = {
     "all": Theme(
-        3 * CHANGES + READS + LOCKS + NOWAIT + UNIQUES + REFERENCES + OTHERS, FAULTS, lone=(0, 3), ddl=(0, 1, 2)
+        3 * CHANGES + READS + COPIES + LOCKS + NOWAIT + UNIQUES + REFERENCES + OTHERS,
+        FAULTS,
+        lone=(0, 3),
+        ddl=(0, 1, 2),
     ),
     "reads": Theme(3 * CHANGES + READS),
+    "copies": Theme(CHANGES + COPIES, (*TENURES, World.change_controller), blocks=(4, 8, 12), lone=(0, 4)),
     "locks": Theme(2 * CHANGES + LOCKS),
     "late locks": Theme((*CHANGES, ("change", A), ("undo", A)), losses=(0.4,), blocks=(3, 4)),
     "late reads": Theme((*CHANGES, *CHANGES, ("read_stale", A, B), ("read", A, B)), (World.sweep,), (0.4,), (6, 8)),

@@ -99,6 +99,7 @@ class Shard:
     def write(self, key, version):
         if version not in self.rows[key]:
             self.rows[key] = sorted([*self.rows[key], version], key=lambda one: one.at)
+            self.leader.board.post()
             if not self.broken("newest timestamps are forgotten"):
                 self.leader.newest = max(self.leader.newest, version.at)
 

@@ -114,10 +114,25 @@ class Transaction:
             left, (place, versions) = [key for key in left if key not in part], answer
             for key, version in versions.items():
                 found[key] = version.exists
-                self.seen.append((key, version.txn, place, began))
-                if version.exists or not self.broken("absent rows are not checked"):
-                    self.reads[key] = min(place, self.reads.get(key, place))
+                self.note_read(key, version, place, began)
         return found
+
+    def note_read(self, key, version, place, began):
+        self.seen.append((key, version.txn, place, began))
+        if version.exists or not self.broken("absent rows are not checked"):
+            self.reads[key] = min(place, self.reads.get(key, place))
+
+    def read_copies(self, *keys):
+        """Read on this machine. The leader is called for each row that a copy is not sure of."""
+        reader, at, began = self.process.reader, self.snapshot, self.began
+        if at is None:
+            began = self.world.now
+            at = yield from reader.snapshot()
+        for key in [key for key in keys if key not in self.writes]:
+            if version := (yield from reader.read(self, key, at)):
+                self.note_read(key, version, at, began)
+            else:
+                yield from self.read_at((key,), at, began)
 
     def read_stale(self, *keys):
         """A follower read, at a timestamp that is closed for all these rows."""

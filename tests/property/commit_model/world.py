@@ -18,6 +18,7 @@ class World:
         self.numbers = count(1)  # of incarnations, tenures, controllers and lone changes
         self.roster, self.dead = {}, set()
         self.controller, self.granting, self.holder = 0, True, None  # of the advisory lock
+        self.last_of = {}  # former controller: the last timestamp in its shared memory
         self.excuse = False  # something has happened that may cost a READ COMMITTED transaction a 40001
         self.wrong = None
         self.late = self.pick((20, 60, 300))  # how late a message may come whose sender waits no more
@@ -150,6 +151,7 @@ class World:
 
     def change_controller(self):
         """The new one grants no advisory lock before every process has said what it holds, or is dead."""
+        self.last_of[self.controller] = self.now
         controller = self.controller = next(self.numbers)
         self.granting, self.holder = False, None
         if not self.broken("advisory locks before all have answered"):
