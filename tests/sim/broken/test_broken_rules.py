@@ -20,6 +20,7 @@ from shardforge.raft.state import Raft
 from shardforge.shard.calls.messages import OnePhaseCommit
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.host.lease import Lease
+from shardforge.shard.leader.leader import Leader
 from shardforge.sim.clients import REFUSED, rows_of
 from shardforge.sim.cluster import MAX_STALENESS_MS
 from shardforge.sim.network import RAFT
@@ -101,6 +102,15 @@ async def a_follower_falls_behind(s: Stage) -> None:
     assert await _unless_refused(reader, read(s.a)) in (None, [(1,)])
 
 
+async def a_stale_read_meets_an_intent(s: Stage) -> None:
+    """The follower has one shard's row of the commit as a version, and the other's as an intent."""
+    reader = await _follower(s, "eventual")
+    await s.commit_unfinished()
+    for _ in range(5):  # the first reads have the leaders asked for a newer closed timestamp
+        assert await rows_of(reader, "SELECT sum(n) FROM t") in ([(0,)], [(2,)])
+        await moment()
+
+
 async def _until_collected(s: Stage) -> None:
     """Wait until the versions that shard 1 has superseded so far are gone."""
     replica = s.cluster[3].host.find(1)
@@ -171,6 +181,10 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "reading at a closed timestamp before its entries are applied": (
         a_follower_falls_behind,
         patch.object(closed, "_holds", lambda *_: True),
+    ),
+    "timestamps are closed too early": (
+        a_stale_read_meets_an_intent,
+        mutated(Leader.closed_below, "self.pending.commits.values()", "()"),
     ),
     "bounded readers that accept any age": (
         a_follower_falls_behind,
