@@ -132,8 +132,8 @@ bench-size: $(READY) $(RUNS)/.ready  ## large loads beside a writer, a thousand 
 bench-tpcc: $(READY) $(RUNS)/.ready  ## TPC-C on one node, three nodes and PostgreSQL, with its consistency conditions; about 10 minutes
 	$(RUNS)/bin/python -m bench.tpcc
 
-bench-spread: $(READY) $(RUNS)/.ready  ## TPC-C without shard keys on eight processes, with each one's share of the processor time; about 7 minutes
-	$(RUNS)/bin/python -m bench.tpcc --servers shardforge --processes 8 --no-shard-keys --seconds 300
+bench-spread: $(READY) $(RUNS)/.ready  ## TPC-C without shard keys on eight processes, with each one's share of the processor time; about 6 minutes
+	$(RUNS)/bin/python -m bench.tpcc --servers shardforge --processes 8 --no-shard-keys --items 20000 --customers 600 --seconds 300
 
 bench-application: $(READY) $(RUNS)/.ready  ## the queries of ORMs, and job queues, beside PostgreSQL; about 3 minutes
 	$(RUNS)/bin/python -m bench.application

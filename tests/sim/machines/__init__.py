@@ -1,0 +1,1 @@
+"""Machines with several processes: how their work is divided."""
