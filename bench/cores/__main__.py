@@ -1,6 +1,7 @@
 """The capacity of clusters with a core for each process, in virtual time.
 
     python -m bench.cores --clusters 1:1,1x4:16,8:16 [--loads read,update,transfer,tenant,simple-update]
+    python -m bench.cores --clusters 3x2:1,3x4:1,3x8:1 --loads application
     python -m bench.cores --rounds 5 --baseline OTHER/.venv-compiled/bin/python
 
 It prints one JSON line for each cluster and load: the transactions in a virtual second, what one costs and counts, and

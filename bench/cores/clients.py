@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import re
 import struct
 from collections import deque
-from itertools import count
+from collections.abc import Iterator, Mapping
+from itertools import count, cycle, islice
 from pathlib import Path
+from statistics import mean
 from typing import Final, NamedTuple
 
 from bench.cores.loop import Core, Wire
@@ -25,6 +28,8 @@ class Load(NamedTuple):
 
     schema: str
     transactions: int
+    mix: Mapping[str, int] | None = None
+    """The scripts with their weights. Without any, the load has one script of its own name."""
 
 
 LOADS: Final = {
@@ -33,6 +38,9 @@ LOADS: Final = {
     "transfer": Load("accounts", 3_000),
     "tenant": Load("tenants", 1_200),
     "simple-update": Load("history", 3_000),
+    "application": Load(
+        "application/tables", 3_000, {"application/article": 6, "application/topic": 3, "application/comment": 1}
+    ),
 }
 
 
@@ -51,19 +59,48 @@ def _with_parameters(statement: str) -> bytes:
     return re.sub(r":\w+", lambda _: f"${next(places)}", statement).encode()
 
 
+class _Kind:
+    """One kind of transaction: the lines of a pgbench script."""
+
+    def __init__(self, script: str, names: Iterator[int]) -> None:
+        text = text_of(script)
+        named = {b"P%d\0" % next(names): line for line in text.splitlines() if not line.startswith("\\")}
+        ranges = re.findall(r"set (\w+) random\w*\((\d+), (\d+)(?:, (\d+))?\)", text)
+        self._ranges = {name: (int(low), int(high), int(skew or 0)) for name, low, high, skew in ranges}
+        self._variables = {name: re.findall(r":(\w+)", line) for name, line in named.items()}
+        self.parse = b"".join(_packet(b"P", name + _with_parameters(line) + bytes(3)) for name, line in named.items())
+        self.writes = re.search(r"^(INSERT|UPDATE|DELETE)", text, re.MULTILINE) is not None
+
+    def transaction(self, chance: random.Random) -> list[bytes]:
+        """The messages of each statement, with new values."""
+        values = {name: b"%d" % _drawn(chance, *bounds) for name, bounds in self._ranges.items()}
+        statements = []
+        for name, used in self._variables.items():
+            given = b"".join(struct.pack("!i", len(values[one])) + values[one] for one in used)
+            bind = _packet(b"B", b"\0" + name + struct.pack("!hh", 0, len(used)) + given + b"\0\0")
+            statements.append(bind + _packet(b"D", b"P\0") + _packet(b"E", bytes(5)) + _packet(b"S"))
+        return statements
+
+
+def _drawn(chance: random.Random, low: int, high: int, skew: int) -> int:
+    """pgbench's `random`, or with a skew its `random_exponential`."""
+    if not skew:
+        return chance.randint(low, high)
+    return low + int((high - low + 1) * -math.log1p(chance.random() * math.expm1(-skew)) / skew)
+
+
 class Script:
     """The transactions of one load, which its clients share."""
 
     def __init__(self, load: str) -> None:
-        text = text_of(load)
-        lines = [line for line in text.splitlines() if not line.startswith("\\")]
-        named = {b"P%d\0" % number: line for number, line in enumerate(lines)}
-        ranges = re.findall(r"set (\w+) random\((.+), (.+)\)", text)
-        self._ranges = {name: (int(low), int(high)) for name, low, high in ranges}
-        self._variables = {name: re.findall(r":(\w+)", line) for name, line in named.items()}
+        names = count()
+        weights = {_Kind(script, names): weight for script, weight in (LOADS[load].mix or {load: 1}).items()}
+        self._kinds = [kind for kind, weight in weights.items() for _ in range(weight)]
         self._chance = random.Random(1)
         self.fixed_price = STATEMENT[load]
-        self.parse = b"".join(_packet(b"P", name + _with_parameters(line) + bytes(3)) for name, line in named.items())
+        self.parse = b"".join(kind.parse for kind in weights)
+        self.reading_share = mean(not kind.writes for kind in self._kinds)
+        """The share of the transactions that only read."""
         self.unsent: list[list[bytes]] = []
         """The statements of the transactions that no client has begun."""
         self.waits: list[float] = []
@@ -71,16 +108,10 @@ class Script:
 
     def fill(self, transactions: int) -> None:
         """Make the messages of a run ahead of it."""
-        self.unsent, self.waits = [self._transaction() for _ in range(transactions)], []
-
-    def _transaction(self) -> list[bytes]:
-        values = {name: b"%d" % self._chance.randint(*bounds) for name, bounds in self._ranges.items()}
-        statements = []
-        for name, used in self._variables.items():
-            given = b"".join(struct.pack("!i", len(values[one])) + values[one] for one in used)
-            bind = _packet(b"B", b"\0" + name + struct.pack("!hh", 0, len(used)) + given + b"\0\0")
-            statements.append(bind + _packet(b"D", b"P\0") + _packet(b"E", bytes(5)) + _packet(b"S"))
-        return statements
+        kinds = list(islice(cycle(self._kinds), transactions))
+        if len(self._kinds) > 1:
+            self._chance.shuffle(kinds)
+        self.unsent, self.waits = [kind.transaction(self._chance) for kind in kinds], []
 
 
 class Client:

@@ -37,14 +37,16 @@ class Cluster:
         self.world = World(timing)
         self.nodes: list[composition.Node] = []
         self._folder = folder
+        self._processes = shape.processes
         self._count_batches()
         with self.world.timed(work=SETUP_WORK):
             for _ in range(shape.machines):
-                machine = self._add_node(None)
+                first, *others = self._shared_memory()
+                machine = self._add_node(None, first)
                 if len(self.nodes) == 1:
                     self._execute(text_of(schema))
-                for _ in range(shape.processes - 1):
-                    self._add_node(machine)
+                for shared in others:
+                    self._add_node(machine, shared)
             self._spread(shape.shards)
         self._fill_caches()
         gc.collect()
@@ -52,11 +54,12 @@ class Cluster:
         gc.set_threshold(5_000, 2, 300_000)  # as a server does
 
     def connect(self, script: Script, each: int) -> list[Client]:
-        """So many clients for each process, logged in and with their statements prepared."""
+        """So many clients for each process that takes any, logged in and with their statements prepared."""
         clients = []
         for core, node in zip(self.world.cores, self.nodes, strict=True):
-            core.enter()
-            clients += [Client(core, node.server._connection(False), script) for _ in range(each)]
+            if not self._is_spared(node):
+                core.enter()
+                clients += [Client(core, node.server._connection(False), script) for _ in range(each)]
         for client in clients:
             client.begin()
         self.world.run_until(lambda: all(client.idle for client in clients))
@@ -71,6 +74,24 @@ class Cluster:
             entries=sum(node.host.counters.entries for node in self.nodes),
         )
 
+    def leaders(self) -> list[Core]:
+        """The cores of the controller, and of the processes that lead shards of rows."""
+        return [core for core, node in zip(self.world.cores, self.nodes, strict=True) if node.services.leaders.led]
+
+    def _shared_memory(self) -> list[dict[str, Any]]:
+        if self._processes == 1:
+            return [{}]
+        from bench.cores.machines import shared_memory  # the baseline cannot import this
+
+        return shared_memory(self._processes)
+
+    def _is_spared(self, node: composition.Node) -> bool:
+        if self._processes == 1:
+            return False
+        from bench.cores.machines import is_spared
+
+        return is_spared(node, self._processes)
+
     def _count_batches(self) -> None:
         make, counts = rocksdict.WriteBatch, self.world.counts
 
@@ -80,11 +101,11 @@ class Cluster:
 
         rocksdict.WriteBatch = counted
 
-    def _add_node(self, machine: NodeId | None) -> NodeId:
+    def _add_node(self, machine: NodeId | None, shared: dict[str, Any]) -> NodeId:
         core, number = Core(self.world), len(self.nodes) + 1
         port = FIRST_PORT + len(self.nodes)
 
-        async def listen(server: Server, _sockets: object) -> tuple[str, int]:
+        async def listen(server: Server, _sockets: object, **_options: object) -> tuple[str, int]:
             self.world.listeners[port] = core, server._peers.accept
             return "127.0.0.1", port
 
@@ -92,7 +113,7 @@ class Cluster:
         composition.SystemClock = composition.ThreadBlocking = lambda: core
         folder = self._folder / (str(number) if machine is None else f"{machine}/process_{number - machine + 1}")
         seeds = [f"127.0.0.1:{FIRST_PORT}"] if self.nodes else []
-        node = composition.Node(_config(port, folder), seeds=seeds, machine=machine)
+        node = composition.Node(_config(port, folder), seeds=seeds, machine=machine, **shared)
         node._random.seed(number)
         self.nodes.append(node)
         core.complete(node.start())

@@ -50,8 +50,8 @@ class World:
         self.listeners: dict[int, tuple[Core, Callable[[], asyncio.Protocol]]] = {}
         self.counts: Counter[str] = Counter()
         self.python_seconds = 0.0
-        self.traffic: list[bytes] = []
-        """What the nodes have sent to each other."""
+        self.traffic: list[tuple[Core, bytes]] = []
+        """What the nodes have sent to each other, and who has got it."""
         self.errors: list[dict[str, Any]] = []
 
     @contextmanager
@@ -329,7 +329,7 @@ class Wire(asyncio.Transport):
 
     def receive(self, data: bytes, sent: float) -> None:
         world = self.core.world
-        world.traffic.append(data)
+        world.traffic.append((self.core, data))
         world.counts["peer_bytes"] += len(data)
         self.core.deliver(sent + world.timing.hop, self, data, len(data) * WORK["peer_bytes"])
 

@@ -65,16 +65,34 @@ class Measurement:
             "mean_ms": round(mean(script.waits) * 1e3, 3),
             **{name: round(total / done, 2) for name, total in (self._cluster.totals() - before).items()},
             "busiest": round(max(core.busy - busy[core] for core in world.cores) / seconds, 2),
-            "messages": _messages(world.traffic, done) if world.traffic else {},
+            "idlest": round(min(core.busy - busy[core] for core in world.cores) / seconds, 2),
+            "messages": _messages([data for _, data in world.traffic], done),
         }
+        if 0 < script.reading_share < 1:
+            leaders = self._cluster.leaders()
+            received = [data for core, data in world.traffic if core in leaders]
+            found["busiest_leader"] = round(max(core.busy - busy[core] for core in leaders) / seconds, 2)
+            found["to_leaders"] = _messages(received, done)
+            found["to_leaders_for_reading"] = round(_for_reading(received) / (done * script.reading_share), 3)
         world.run_until(lambda: all(client.idle for client in clients))
         return found
 
 
 def _messages(traffic: Sequence[bytes], done: int) -> Metrics:
+    if not traffic:
+        return {}
     from bench.cores.traffic import kinds_of  # the baseline has no traffic, and cannot import this
 
     return {kind: round(total / done, 2) for kind, total in kinds_of(traffic).most_common() if total > done / 200}
+
+
+def _for_reading(traffic: Sequence[bytes]) -> int:
+    """The messages that readers may have caused. Those for the reads of writing transactions count too."""
+    if not traffic:
+        return 0
+    from bench.cores.traffic import NOT_FOR_READING, kinds_of
+
+    return sum(total for kind, total in kinds_of(traffic).items() if kind not in NOT_FOR_READING)
 
 
 def medians(rounds: Sequence[Metrics]) -> Metrics:

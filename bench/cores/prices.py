@@ -13,5 +13,12 @@ WORK: Final = {"callbacks": 3e-6, "tasks": 20e-6, "futures": 5e-6, "peer_bytes":
 They are a rough fit to the compiled build. A sync stands for its log entry, and the bytes from peers for their calls.
 """
 
-STATEMENT: Final = {"read": 14e-6, "update": 50e-6, "transfer": 40e-6, "tenant": 180e-6, "simple-update": 40e-6}
+STATEMENT: Final = {
+    "read": 14e-6,
+    "update": 50e-6,
+    "transfer": 40e-6,
+    "tenant": 180e-6,
+    "simple-update": 40e-6,
+    "application": 100e-6,
+}
 """The fixed price of one statement of each load, at its client's process."""

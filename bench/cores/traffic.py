@@ -12,6 +12,12 @@ from shardforge.shard.transport import wire
 _KEYS: Final = {"Allocate": "Draw", "Prewrite": "Mark", "OnePhaseCommit": "CommitAll"}
 """These calls keep their former names in the output, so that it can be compared between releases."""
 
+NOT_FOR_READING: Final = frozenset(
+    {"LockRow", "LockFree", "LockNext", "Unlock", "CommitAll", "Mark", "Decide", "Finish", "ChangeRow", "Reserve"}
+    | {"probe", "Renew", "heartbeat", "heartbeat_response"}
+)
+"""Writers and timers send these. Raft's appends and their answers are left out, because a read index may cause them."""
+
 
 def kinds_of(traffic: Iterable[bytes]) -> Counter[str]:
     """The calls, without their answers, and Raft's messages."""
