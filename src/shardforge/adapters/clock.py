@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import resource
 import time
-from pathlib import Path
 from time import clock_gettime_ns, time_ns
 from typing import Final
 
@@ -13,6 +13,15 @@ from typing import Final
 _MONOTONIC: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 _BLOCK_BYTES: Final = 512
+
+
+def _read(path: str) -> bytes:
+    """The one line of a file. A busy leader reads it every 10 ms, and a file object costs several times as much."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        return os.read(descriptor, _BLOCK_BYTES)
+    finally:
+        os.close(descriptor)
 
 
 class SystemClock:
@@ -29,7 +38,7 @@ class SystemClock:
     def busy_ns(self) -> tuple[int, int]:
         """The nanoseconds for which this thread has run, and has waited for a core. Only Linux tells the latter."""
         try:
-            waited = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
+            waited = int(_read("/proc/thread-self/schedstat").split()[1])
         except OSError:
             waited = 0
         return time.thread_time_ns(), waited

@@ -76,6 +76,8 @@ def weight(command: Command) -> int:
     # An isinstance that fails is slow for these classes, so the frequent ones are told by their type.
     if type(command) is Commit or type(command) is Prepare or type(command) is CommitRecord:
         return size_of(command.writes)
+    if type(command) is Forget or type(command) is Collect:
+        return _WRITE_OVERHEAD
     if type(command) is Resolve or type(command) is Link:
         # Applying reads each key's intent, where it is not in memory, removes it, and writes a version.
         return len(command.keys) * 4 * _WRITE_OVERHEAD
