@@ -55,15 +55,21 @@ class Driver(asyncio.Transport):
         """The rows and the tag of one statement, by the simple protocol or the extended one."""
         if not params and self._chance.random() < 0.5:
             return await self.execute_script(text)
+        return await self.execute_many(text, [params])
+
+    async def execute_many(self, text: str, executions: Sequence[Sequence[Any]]) -> tuple[list[Row], str]:
+        """The rows and the last tag of several executions of a statement, which are sent together with one Sync."""
         name, messages = self._names.get(text), []
         if name is None:
             self._prepared += 1
             name = self._chance.choice([b"", b"s%d" % self._prepared])
             messages.append(message(b"P", frontend.parse_body(name.decode(), text, ())))
-        values = [str(value).encode() for value in params]
-        packed = b"".join(len(value).to_bytes(4, "big") + value for value in values)
-        messages.append(message(b"B", b"\0" + name + b"\0\0\0" + len(values).to_bytes(2, "big") + packed + bytes(2)))
-        messages += [message(b"D", b"P\0"), message(b"E", bytes(5)), message(b"S", b"")]
+        for params in executions:
+            values = [str(value).encode() for value in params]
+            packed = len(values).to_bytes(2, "big") + b"".join(len(one).to_bytes(4, "big") + one for one in values)
+            messages.append(message(b"B", b"\0" + name + b"\0\0\0" + packed + bytes(2)))
+            messages += [message(b"D", b"P\0"), message(b"E", bytes(5))]
+        messages.append(message(b"S", b""))
         found = await self._answer(b"".join(messages))
         if name:
             self._names[text] = name

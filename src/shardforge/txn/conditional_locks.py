@@ -11,10 +11,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
+from shardforge.shard.calls.lock_messages import Wish
 from shardforge.shard.client.client import Shard
 from shardforge.shard.client.door import Door
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.txn.locking import conflicting_row, lock_in_turn, set_back, try_lock_row, weaken
+from shardforge.txn.locking import conflicting_row, holds, lock_in_turn, set_back, try_lock_row, weaken
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 
 if TYPE_CHECKING:
@@ -22,6 +23,14 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 _VACANT: Final = HeldLock(LockStrength.UPDATE, Timestamp(0))
+_PASSING: Final = Wish(LockStrength.UPDATE, None)
+
+
+def proposal(existing: LockStrength, *, is_entry: bool = False) -> Wish:
+    """The wish that goes with `lock_proposed`. With `is_entry`, the row that the key names is locked as the key is."""
+    if existing is LockStrength.KEY_SHARE:
+        return _PASSING
+    return Wish(LockStrength.UPDATE, existing, existing if is_entry else None)
 
 
 def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequence[bytes]) -> bool:
@@ -57,6 +66,9 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
 
     Raises: as `Transaction.lock`.
     """
+    known = _try_meet(transaction, key, existing)
+    if known is not None and known.value is not None:
+        return known
     before, whole = transaction.locks.get(key), LockStrength.UPDATE
     locked = try_lock_row(transaction, key, whole, WaitPolicy.BLOCK)
     if locked is None:
@@ -77,3 +89,20 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
     met = conflicting_row(transaction, key, transaction.locks[key].version, locked.value, held=before is not None)
     set_back(transaction, key, before)
     return met
+
+
+def _try_meet(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked | None:
+    """Return the row under a proposed key if that takes no call, and no stronger lock than `existing`."""
+    locks = transaction.row_locks
+    if key in transaction.writes.values:
+        is_held = holds(transaction, key, LockStrength.NO_KEY_UPDATE)
+        return try_lock_row(transaction, key, existing, WaitPolicy.BLOCK) if is_held else None
+    remembered = locks.remembered(key)
+    if (remembered is None and not locks.is_ahead(key)) or transaction.may_be_intent(key):
+        return None
+    if existing is not LockStrength.KEY_SHARE:
+        return try_lock_row(transaction, key, existing, WaitPolicy.BLOCK)
+    met = remembered or locks.met_ahead(key)
+    if met is None or met[1] is None:
+        return None
+    return conflicting_row(transaction, key, met[0], met[1], held=key in transaction.locks)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
+from shardforge.shard.calls.lock_messages import Wish
 from shardforge.shard.calls.messages import LockWaitPolicy
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import Entry
@@ -39,21 +40,30 @@ def holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
 
 
 def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
-    return key in transaction.writes.values and holds(transaction, key, strength)
-
-
-def is_worth_locking_ahead(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
-    """Whether the row's lock would take a call to another process, and that call has not been made yet."""
-    if transaction.coordinator.router.shard_of(key).local is not None or transaction.row_locks.is_ahead(key):
+    """A row under a new row number is written without a lock. Nobody else can delete it, which KEY SHARE is for."""
+    if key not in transaction.writes.values:
         return False
-    return not _has_written_and_holds(transaction, key, strength) and not transaction.may_be_intent(key)
+    return strength is LockStrength.KEY_SHARE or holds(transaction, key, strength)
+
+
+def is_worth_locking_ahead(transaction: Transaction, key: bytes, wish: Wish) -> bool:
+    """Whether the row's lock would take a call to another process, and that call has not been made yet."""
+    locks = transaction.row_locks
+    if transaction.coordinator.router.shard_of(key).local is not None or locks.is_ahead(key):
+        return False
+    strength = LockStrength.NO_KEY_UPDATE if wish.is_proposal else wish.vacant
+    if _has_written_and_holds(transaction, key, strength):
+        return False
+    if locks.remembered(key) is not None and holds(transaction, key, strength):
+        return False
+    return not transaction.may_be_intent(key)
 
 
 def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
     """Lock one row without a call. Return None if the row needs `lock_in_turn`.
 
-    No call is needed if the transaction has written the row or has just locked it, if the row was locked ahead, or if
-    its leader is in this process and can grant the lock at once.
+    No call is needed if the transaction has written the row or remembers it, if the row was locked ahead, or if its
+    leader is in this process and can grant the lock at once.
     """
     if _has_written_and_holds(transaction, key, strength):
         return Locked(key, granted=True, value=transaction.writes.values[key], changed=False)
@@ -61,9 +71,9 @@ def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, p
     if transaction.may_be_intent(key) or (existing and transaction.isolation is not Isolation.READ_COMMITTED):
         return None  # an intent or the snapshot decides whether there is a row, and reading either may wait
     locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(key)
-    leader, last = shard.local, locks.last
-    if last is not None and last[0] == key and holds(transaction, key, strength) and not locks.has_ahead:
-        return _as_seen(transaction, key, last[1], strength, policy)
+    leader, remembered = shard.local, locks.remembered(key)
+    if remembered is not None and holds(transaction, key, strength):
+        return _as_seen(transaction, key, remembered, strength, policy)
     newest = locks.from_ahead(key, strength) if leader is None else leader.try_newest(key)
     if newest is None:
         return None

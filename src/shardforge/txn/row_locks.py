@@ -2,6 +2,7 @@
 
 Many rows of remote shards are locked in one round trip, *ahead* of their turn. They go back before the transaction
 waits for another row, or two statements that lock the same rows in the same order could deadlock.
+The versions of locked rows are remembered, so that asking for such a row again takes no call.
 Invariant: a lock is noted only while its handle is not retired, so a reclaim hears of all that count (rule R6).
 """
 
@@ -16,6 +17,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import ended
+from shardforge.shard.calls.lock_messages import PLAIN, GrantedEach, LockEach, Offered, Wish, Withdraw
 from shardforge.shard.calls.messages import (
     NO_LOCKS,
     Call,
@@ -37,6 +39,7 @@ from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.state.descriptor import Span
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.txn.rows import HeldLock
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -46,7 +49,11 @@ FREED_SECONDS: Final = 0.2
 """How long a client waits for a leader to free a few locks. The call goes on afterwards."""
 KEYS_A_CALL: Final = 256
 """The newest versions of this many keys are read together, in a millisecond or two."""
+VERSIONS_BYTES_MAX: Final = 512 * 1024
+"""A transaction forgets the versions of its locked rows when they take more memory than this."""
+_VERSION_OVERHEAD: Final = 120
 
+Part: TypeAlias = tuple[Wish, list[bytes]]
 Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
 SpanKind: TypeAlias = tuple[LockStrength, bool]
 """The first two fields of a `SpanLock`."""
@@ -62,13 +69,15 @@ class Serial(NamedTuple):
 class _Ahead:
     """A leader's answer for a row that was asked for before its turn."""
 
-    def __init__(self, shard: Shard, strength: LockStrength, row: tuple[bool, Entry] | None) -> None:
+    def __init__(self, shard: Shard, strength: LockStrength, row: Offered) -> None:
         self.shard = shard
         self.strength = strength
         self.newest: Entry | None = row[1] if row is not None and row[0] else None
         """The version of a row that is locked."""
+        self.met: Entry | None = row[1] if row is not None and not row[0] and row[1][1] is not None else None
+        """The version of a row that a proposal has only read."""
         self.is_known = row is not None
-        self.refused = row is not None and not row[0]
+        self.refused = row is not None and not row[0] and self.met is None
         """Whether another transaction holds it."""
 
 
@@ -89,6 +98,10 @@ class RowLocks:
         self._txn = txn
         self._step = 0
         self._ahead: dict[bytes, _Ahead] | None = None
+        self.keeps_ahead = False
+        """Whether the rows that are locked ahead outlast the statement, because the next statements need them."""
+        self._withdrawn = 0
+        """The step of the last `LockEach` that was given up."""
         self.ahead_max = LOCKS_A_TURN
         """It asks for fewer rows ahead once it has had to give some back."""
         self.referenced: set[bytes] | None = None
@@ -97,8 +110,9 @@ class RowLocks:
         """What is to be given back."""
         self.returning: asyncio.Task[None] | None = None
         """The task that sends it."""
-        self.last: tuple[bytes, Entry] | None = None
-        """The row that was last locked by a call, which nobody else can change. It is mostly asked for again."""
+        self._versions: dict[bytes, Entry] | None = None
+        """The newest versions of rows that calls have locked so strongly that nobody else can change them."""
+        self._versions_bytes = 0
         self.last_record: HeldLock | None = None
         """The value that was last put into `held`. Rows with the same strength and version share it, to save memory."""
 
@@ -173,7 +187,7 @@ class RowLocks:
                 self.restore(key)
             if wait is not LockWaitPolicy.NEVER:
                 self.ahead_max = KEYS_A_CALL
-                self.drop_ahead()
+                self.end_series()
             elif ahead is not None and ahead.refused and ahead.strength <= strength:
                 return False, ABSENT
             elif ahead is not None and not ahead.is_known:
@@ -217,8 +231,20 @@ class RowLocks:
         row = None if shard.retired else granted.rows[0]
         if row is not None and row[0]:
             self.enter(transaction, shard, granted.lock_epoch)
-            self.last = None if strength is LockStrength.KEY_SHARE else (key, row[1])
+            self._remember(key, strength, row[1])
         return row
+
+    def _remember(self, key: bytes, strength: LockStrength, newest: Entry) -> None:
+        if strength is not LockStrength.KEY_SHARE:
+            size = _VERSION_OVERHEAD + len(newest[1] or b"")
+            self._versions_bytes += size
+            if self._versions is None or self._versions_bytes > VERSIONS_BYTES_MAX:
+                self._versions, self._versions_bytes = {}, size
+            self._versions[key] = newest
+
+    def remembered(self, key: bytes) -> Entry | None:
+        """The newest committed version of a row that a call has locked, if it is still remembered."""
+        return None if self._versions is None else self._versions.get(key)
 
     def withdraw(self, transaction: Transaction, shard: Shard, keys: Sequence[bytes]) -> None:
         """A call has failed or was cancelled. The leader may have granted it all the same."""
@@ -230,68 +256,103 @@ class RowLocks:
     # ---- ahead of their turn ---------------------------------------------------------------------
 
     async def take_ahead(
-        self, transaction: Transaction, rows: Mapping[bytes, LockStrength], serial: Serial | None = None
+        self, transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None
     ) -> int | None:
         """Lock those of the rows that remote leaders give at once, in one round trip. `drop_ahead` has to follow.
 
+        Rows that entries name in other shards take a second round trip.
         With `serial` it also locks the key of a sequence's next value, and returns that value if it got one.
         """
-        parts = self._parts(rows)
-        for shard in [part[0] for part in parts] + ([] if serial is None else [serial.shard]):
+        value = await self._ask_ahead(transaction, rows, serial)
+        named: dict[bytes, Wish] = {}
+        for key, wish in rows.items():
+            if wish.named is not None and self._ahead is not None and key in self._ahead:
+                entry = self._ahead[key].newest
+                if entry is not None and entry[1] is not None and not self._holds(entry[1], wish.named):
+                    named[entry[1]] = PLAIN[wish.named]
+        if named:
+            await self._ask_ahead(transaction, named, None)
+        return value
+
+    def _holds(self, key: bytes, strength: LockStrength) -> bool:
+        held = self.held.get(key)
+        return held is not None and held.strength >= strength
+
+    async def _ask_ahead(
+        self, transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None
+    ) -> int | None:
+        """One round trip of `take_ahead`."""
+        has_wishes = self._coordinator.client.host.gate.allows(ClusterVersion.V0_5)
+        portions = self._portions(rows, has_wishes)
+        for shard in [portion[0] for portion in portions] + ([] if serial is None else [serial.shard]):
             self.enter(transaction, shard)
             if self._returned:
                 await self._return_to(shard)
-        step = self.next_step()  # one for all, since they may overtake each other
-        calls: list[tuple[Shard, Call[Granted | NextLocked]]] = [
-            (shard, LockFree(self._txn, step, keys, strength)) for shard, strength, keys in parts
+        txn, step = self._txn, self.next_step()  # one step for all calls, since they may overtake each other
+        calls: list[tuple[Shard, Call[Granted | GrantedEach | NextLocked]]] = [
+            (shard, LockEach(txn, step, parts) if has_wishes else LockFree(txn, step, parts[0][1], parts[0][0].vacant))
+            for shard, parts in portions
         ]
         if serial is not None:
-            calls.append((serial.shard, LockNext(self._txn, step, serial.data)))
+            calls.append((serial.shard, LockNext(txn, step, serial.data)))
         try:
             answers = await ask_all(calls)
         except BaseException:
-            self.abandoned = True
-            for shard, _, keys in parts:
-                self.withdraw(transaction, shard, keys)
+            self.abandoned, self._withdrawn = True, step if has_wishes else 0
+            for shard, parts in portions:
+                self.withdraw(transaction, shard, [key for _, keys in parts for key in keys])
             raise
-        for (shard, strength, keys), granted in zip(parts, answers, strict=False):
-            assert not isinstance(granted, NextLocked), "LockNext comes last"
-            self._note_ahead(transaction, shard, strength, keys, granted)
+        for (shard, parts), answer in zip(portions, answers, strict=False):
+            if isinstance(answer, GrantedEach):
+                self._note_ahead(transaction, shard, parts, answer)
+            elif isinstance(answer, Granted):
+                self._note_ahead(transaction, shard, parts, GrantedEach(answer.lock_epoch, [answer.rows], ()))
         if serial is None or not isinstance(allocated := answers[-1], NextLocked):
             return None
-        self._note_ahead(transaction, serial.shard, LockStrength.UPDATE, allocated.keys, allocated.granted)
+        if allocated.keys:
+            granted = GrantedEach(allocated.granted.lock_epoch, [allocated.granted.rows], ())
+            self._note_ahead(transaction, serial.shard, [(PLAIN[LockStrength.UPDATE], list(allocated.keys))], granted)
         return allocated.value
 
-    def _parts(self, rows: Mapping[bytes, LockStrength]) -> list[tuple[Shard, LockStrength, list[bytes]]]:
-        """The remote rows that were not asked for yet, divided into calls."""
-        wanted: dict[tuple[Shard, LockStrength], list[bytes]] = {}
-        for key, strength in rows.items():
+    def _portions(self, rows: Mapping[bytes, Wish], has_wishes: bool) -> list[tuple[Shard, list[Part]]]:
+        """The remote rows that were not asked for yet, divided into calls. Without wishes, a call has one strength."""
+        wanted: dict[Shard, dict[Wish, list[bytes]]] = {}
+        for key, wish in rows.items():
             shard = self._coordinator.router.shard_of(key)
             if shard.local is None and not self.is_ahead(key):
-                wanted.setdefault((shard, strength), []).append(key)
-        return [
-            (shard, strength, keys[first : first + KEYS_A_CALL])
-            for (shard, strength), keys in wanted.items()
-            for first in range(0, len(keys), KEYS_A_CALL)
-        ]
+                wanted.setdefault(shard, {}).setdefault(wish if has_wishes else PLAIN[wish.vacant], []).append(key)
+        portions: list[tuple[Shard, list[Part]]] = []
+        for shard, by_wish in wanted.items():
+            room = 0
+            for wish, keys in by_wish.items():
+                for first in range(0, len(keys), KEYS_A_CALL):
+                    some = keys[first : first + KEYS_A_CALL]
+                    if len(some) > room or not has_wishes:
+                        portions.append((shard, []))
+                        room = KEYS_A_CALL
+                    portions[-1][1].append((wish, some))
+                    room -= len(some)
+        return portions
 
-    def _note_ahead(
-        self,
-        transaction: Transaction,
-        shard: Shard,
-        strength: LockStrength,
-        keys: Sequence[bytes],
-        granted: Granted | None,
-    ) -> None:
-        if granted is None or shard.retired or not keys:
+    def _note_ahead(self, transaction: Transaction, shard: Shard, parts: list[Part], granted: GrantedEach) -> None:
+        if shard.retired:
             return
-        self.enter(transaction, shard, granted.lock_epoch)
+        for (wish, keys), rows in zip(parts, granted.parts, strict=False):
+            for key, row in zip(keys, rows, strict=True):
+                present = None if row is None or row[1][1] is None else wish.present
+                self._note_row(key, _Ahead(shard, wish.vacant if present is None else present, row))
+                if row is not None and row[0]:
+                    self.enter(transaction, shard, granted.lock_epoch)
+        for key, strength, row in granted.named:
+            self._note_row(key, _Ahead(shard, strength, row))
+
+    def _note_row(self, key: bytes, ahead: _Ahead) -> None:
+        """A row may come twice, as a named one or with a sequence's value. The leader holds the stronger lock then."""
         if self._ahead is None:
             self._ahead = {}
-        for key, row in zip(keys, granted.rows, strict=True):
-            known = self._ahead.get(key)  # a row may refer to the very key that the sequence gives it
-            if known is None or known.newest is None or (row is not None and row[0]):
-                self._ahead[key] = _Ahead(shard, strength, row)
+        known = self._ahead.get(key)
+        if known is None or known.newest is None or (ahead.newest is not None and ahead.strength >= known.strength):
+            self._ahead[key] = ahead
 
     @property
     def has_ahead(self) -> bool:
@@ -308,22 +369,37 @@ class RowLocks:
         if rows is None or key not in rows or rows[key].newest is None or rows[key].strength is not strength:
             return None
         ahead = rows.pop(key)
-        return None if ahead.shard.retired else ahead.newest
+        if ahead.newest is None or ahead.shard.retired:
+            return None
+        self._remember(key, strength, ahead.newest)
+        return ahead.newest
+
+    def met_ahead(self, key: bytes) -> Entry | None:
+        """The version of a row that a proposal has met and not locked. It is given only once."""
+        rows = self._ahead
+        return None if rows is None or key not in rows or rows[key].met is None else rows.pop(key).met
 
     def drop_ahead(self) -> None:
-        """Give back what is locked ahead."""
-        rows, self._ahead = self._ahead, None
-        if rows:
+        """Give back what is locked ahead, unless it is kept for the next statements."""
+        rows = self._ahead
+        if rows is not None and not self.keeps_ahead:
+            self._ahead = None
             for key, ahead in rows.items():
-                if ahead.newest is not None and not ahead.shard.retired:
+                if ahead.newest is not None and not ahead.shard.retired and not self._holds(key, ahead.strength):
                     self.restore(key)
+
+    def end_series(self) -> None:
+        """Give back what is locked ahead, also for the next statements."""
+        self.keeps_ahead = False
+        self.drop_ahead()
 
     # ---- giving back -----------------------------------------------------------------------------
 
     def restore(self, key: bytes) -> None:
         """Have the leader hold a row no stronger than `held` says. A remote one hears of that in a moment."""
         held, shard = self.held.get(key), self._coordinator.router.shard_of(key)
-        self.last = None
+        if self._versions:
+            self._versions.pop(key, None)
         if self._ahead:
             self._ahead.pop(key, None)
         if self.referenced:
@@ -333,7 +409,7 @@ class RowLocks:
             return
         if not self._returned:
             self._returned = {}
-            self.returning = self._coordinator.tasks.spawn(self.returned())
+            self.returning = self._coordinator.tasks.spawn(self._return_after(self.returning))
         self._returned.setdefault(shard, []).append((key, kept))
 
     async def wait_until_freed(self) -> None:
@@ -341,6 +417,12 @@ class RowLocks:
         returning, self.returning = self.returning, None
         if returning is not None and not returning.done():
             await ended(returning, FREED_SECONDS)
+
+    async def _return_after(self, earlier: asyncio.Task[None] | None) -> None:
+        """Let an earlier `Unlock` arrive first. The leader would refuse it if a later one had overtaken it."""
+        if earlier is not None and not earlier.done():
+            await ended(earlier, FREED_SECONDS)
+        await self.returned()
 
     async def returned(self) -> None:
         """Send what is to be given back. A lock whose message fails stays until the transaction ends."""
@@ -352,12 +434,13 @@ class RowLocks:
             rows = self._returned.pop(shard)
             if len(rows) > LOCKS_A_TURN:
                 self._returned[shard], rows = rows[LOCKS_A_TURN:], rows[:LOCKS_A_TURN]
+            txn, step, withdrawn = self._txn, self.next_step(), self._withdrawn
             with suppress(DatabaseError):  # a later leader has not been told of them anyway
-                await shard.ask(Unlock(self._txn, self.next_step(), rows))
+                await shard.ask(Withdraw(txn, step, rows, withdrawn) if withdrawn else Unlock(txn, step, rows))
 
     def close(self) -> None:
         """The transaction is over, and `Finish` gives everything back."""
-        self._returned = self._ahead = None
+        self._returned = self._ahead = self._versions = None
 
 
 def try_fetch(router: Router[Shard], keys: Sequence[bytes]) -> None:

@@ -1,7 +1,7 @@
 """Locks of several kinds that a statement gets from other processes in one round trip.
 
     try:
-        await ask_ahead(transaction, new, referenced)
+        await ask_ahead(transaction, referenced | dict.fromkeys(new, NEW))
         ...                                     the new keys are locked in their turn, without a message
         await keep_referenced(transaction, referenced)
     finally:
@@ -12,11 +12,12 @@ Asking ahead decides nothing: a key that is missing here is locked in its turn, 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
 from shardforge.scheduler.yielding import each
+from shardforge.shard.calls.lock_messages import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.locking import is_worth_locking_ahead, try_lock_row
 from shardforge.txn.row_locks import Serial
@@ -26,22 +27,32 @@ from shardforge.txn.transaction import Transaction
 REFERENCED_MAX: Final = 4096
 """This many rows that foreign keys refer to are locked together, and remembered."""
 
+NEW: Final = PLAIN[LockStrength.UPDATE]
+"""The wish for a row or a unique entry that comes or goes."""
+REFERENCED_ROW: Final = PLAIN[LockStrength.KEY_SHARE]
+REFERENCED_ENTRY: Final = Wish(LockStrength.KEY_SHARE, LockStrength.KEY_SHARE, LockStrength.KEY_SHARE)
+"""The wish of a foreign key that refers to another unique index than the primary key."""
+
 
 def is_kept(transaction: Transaction, key: bytes) -> bool:
-    """Whether a row is known to be there, and locked against its deletion."""
+    """Whether a row is known to be there, and locked against its deletion. An entry stands for its row."""
     referenced = transaction.row_locks.referenced
     return referenced is not None and key in referenced and not transaction.has_changed(key)
 
 
-async def ask_ahead(
-    transaction: Transaction, new: Iterable[bytes], referenced: Collection[bytes], serial: Serial | None = None
-) -> int | None:
-    """Ask for the keys of new rows, and for the rows that these refer to; see `RowLocks.take_ahead`."""
-    wanted = {key: LockStrength.KEY_SHARE for key in each(referenced) if not is_kept(transaction, key)}
-    wanted.update(dict.fromkeys(new, LockStrength.UPDATE))
-    wanted = {
-        key: strength for key, strength in each(wanted.items()) if is_worth_locking_ahead(transaction, key, strength)
+def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[bytes, Wish]:
+    """Those of a statement's keys that would take a call in their turn."""
+    return {
+        key: wish
+        for key, wish in each(rows.items())
+        if not (wish.vacant is LockStrength.KEY_SHARE and is_kept(transaction, key))
+        and is_worth_locking_ahead(transaction, key, wish)
     }
+
+
+async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None) -> int | None:
+    """Ask for the keys that are `worth_asking`; see `RowLocks.take_ahead`."""
+    wanted = worth_asking(transaction, rows)
     if not wanted and serial is None:
         return None
     if transaction.isolation is not Isolation.READ_COMMITTED:
@@ -49,7 +60,7 @@ async def ask_ahead(
     return await transaction.row_locks.take_ahead(transaction, wanted, serial)
 
 
-async def keep_referenced(transaction: Transaction, keys: Collection[bytes]) -> None:
+async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, Wish]) -> None:
     """Lock rows for the checks of foreign keys that follow, up to the first that is missing or has to be waited for.
 
     Raises 40001 for a row that was deleted after the snapshot, as its check would.
@@ -59,22 +70,30 @@ async def keep_referenced(transaction: Transaction, keys: Collection[bytes]) -> 
         return
     if locks.referenced is None or len(locks.referenced) > REFERENCED_MAX:
         locks.referenced = set()
-    for key in each(keys):
+    for key, wish in each(referenced.items()):
         if is_kept(transaction, key) or transaction.has_changed(key):
             continue
-        lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
-        if lock is None or lock.value is None:
+        value = _try_share(transaction, key)
+        if value is not None and wish.named is not None and not is_kept(transaction, value):
+            value = _try_share(transaction, value)
+        if value is None:
             break
         locks.referenced.add(key)
     locks.drop_ahead()
     await transaction.settle_locks()
 
 
-async def lock_referenced(transaction: Transaction, keys: Iterable[bytes]) -> None:
+def _try_share(transaction: Transaction, key: bytes) -> bytes | None:
+    """Lock a key for KEY SHARE without a call, and return its value. None: it has none, or a call is needed."""
+    lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+    return None if lock is None else lock.value
+
+
+async def lock_referenced(transaction: Transaction, keys: Iterable[tuple[bytes, Wish]]) -> None:
     """Both steps, for checks that are due."""
-    referenced = list(islice(keys, REFERENCED_MAX))
+    referenced = dict(islice(keys, REFERENCED_MAX))
     try:
-        await ask_ahead(transaction, (), referenced)
+        await ask_ahead(transaction, referenced)
         await keep_referenced(transaction, referenced)
     finally:
         transaction.row_locks.drop_ahead()

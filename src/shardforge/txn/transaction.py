@@ -25,6 +25,7 @@ from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, preemptible, yield_now, yield_point
+from shardforge.shard.calls.lock_messages import PLAIN
 from shardforge.shard.calls.messages import LockWaitPolicy
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.locks.locks import LockStrength
@@ -34,7 +35,7 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import load
 from shardforge.txn.bulk.streaming import stream, undo_streamed
-from shardforge.txn.conditional_locks import lock_proposed, lock_vacant
+from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, proposal
 from shardforge.txn.escalation import escalate
 from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_in_turn, note_lock, set_back, try_lock_row
 from shardforge.txn.point_reads import get_many, try_version, values_at
@@ -309,6 +310,7 @@ class Transaction(Reader):
         """
         keys = wanted[start : start + KEYS_A_CALL]
         router, locks, proposes = self.coordinator.router, self.row_locks, policy is WaitPolicy.PROPOSE
+        wish = proposal(strength) if proposes else PLAIN[strength]
         if len(keys) >= _PREFETCH_KEYS_MIN:
             try_fetch(router, keys)
         own: dict[bytes, bytes | None] = {}
@@ -318,10 +320,10 @@ class Transaction(Reader):
             if key in own:
                 result.append(Locked(key, granted=True, value=own[key], changed=False))
                 continue
-            if (place < len(wanted) - 1 or locks.has_ahead) and is_worth_locking_ahead(self, key, strength):
+            if (place < len(wanted) - 1 or locks.has_ahead or proposes) and is_worth_locking_ahead(self, key, wish):
                 coming = wanted[place : place + locks.ahead_max]
-                later = [one for one in each(coming) if is_worth_locking_ahead(self, one, strength)]
-                await locks.take_ahead(self, dict.fromkeys(later, LockStrength.UPDATE if proposes else strength))
+                later = [one for one in each(coming) if is_worth_locking_ahead(self, one, wish)]
+                await locks.take_ahead(self, dict.fromkeys(later, wish))
             if proposes:
                 result.append(await lock_proposed(self, key, strength))
             else:

@@ -5,6 +5,7 @@ from tests.property.commit_model.lone_changes import LoneChanges
 from tests.property.commit_model.shard import (
     ABORTED,
     DELETE,
+    KEY_SHARE,
     KEYS,
     LOST,
     UPDATE,
@@ -64,6 +65,14 @@ class Leader:
                 raise RefusedError("not available", holders)
             yield from self.wait(key, ticks)
         raise RefusedError("deadlock")
+
+    def meet(self, txn, key):
+        """The version of a row that a proposal meets and does not lock. None: it has to ask for the lock."""
+        yield from self.serving(txn, (key,))
+        version, deleters = newest(self.shard.rows[key]), self.holders(txn, key, KEY_SHARE)
+        if not self.broken("proposals ignore pending commits") and (deleters or self.others(txn, key)):
+            return None
+        return (max(self.world.now, self.newest), version) if version.exists else None
 
     def unlock(self, txn, key, held):
         """Give a lock back, for ROLLBACK TO SAVEPOINT."""

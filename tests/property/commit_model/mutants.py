@@ -40,6 +40,7 @@ MUTANTS = {
     "children looked for in the snapshot": ("references", 5, "a child without a parent"),
     "lost locks taken again": ("references", 761, "a child without a parent"),
     "stronger locks forget the weaker": ("references", 117, "a child without a parent"),
+    "proposals ignore pending commits": ("proposals", 31, "a wrong version was read"),
     "NOWAIT never waits": ("nowait", 77, "NOWAIT meets an answered commit"),
     "only writers count as committing": ("nowait", 77, "NOWAIT meets an answered commit"),
     "reclaims forget who is committing": ("nowait", 862, "NOWAIT meets an answered commit"),

@@ -43,6 +43,7 @@ THEMES = {
     "late locks": Theme((*CHANGES, ("change", A), ("undo", A)), losses=(0.4,), blocks=(3, 4)),
     "late reads": Theme((*CHANGES, *CHANGES, ("read_stale", A, B), ("read", A, B)), (World.sweep,), (0.4,), (6, 8)),
     "appends": Theme((("append", UNIQUE), ("append", CHILD), ("change", A))),
+    "proposals": Theme((("propose", UNIQUE), ("delete", UNIQUE), ("change", UNIQUE), ("change", A))),
     "nowait": Theme(CHANGES + NOWAIT),
     "references": Theme(REFERENCES),
     "lone": Theme(CHANGES + UNIQUES, (*TENURES, World.sweep), blocks=(0, 2), lone=(4, 10)),

@@ -189,6 +189,15 @@ class Transaction:
             raise RefusedError("unique")
         self.writes[key] = True
 
+    def propose(self, key):
+        """ON CONFLICT DO NOTHING. One call finds the row that stays, which then counts as read."""
+        began, is_plain = self.world.now, self.level == READ_COMMITTED and key not in self.locks
+        met = (yield from self.ask(key, Leader.meet, key)) if is_plain else None
+        if met is not None:
+            self.seen.append((key, met[1].txn, met[0], began))
+        elif not (yield from self.lock(key, DELETE)):
+            self.writes[key] = True
+
     def append(self, key):
         """A row under a new row number needs no lock, because nobody else gets that number."""
         yield

@@ -248,7 +248,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "rows that are locked ahead are refused": (
         skip_locked_asks_for_several_rows_at_once,
-        mutated(locking._take_free, "_committing_holders(", "False and ("),
+        mutated(locking._Offers._take, "_committing_holders(", "False and ("),
     ),
     "a shard that was not told is not waited for": (
         nowait_meets_a_lock_that_was_not_given_back,

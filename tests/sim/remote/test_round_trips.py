@@ -152,7 +152,7 @@ MUTANTS = {
         "False",
     ),
     the_answer_with_the_value_is_lost: (locking.lock_next, "holder.allocated is None", "True"),
-    a_row_that_waits_holds_no_parent: (RowLocks.take, "self.drop_ahead()", "pass"),
+    a_row_that_waits_holds_no_parent: (RowLocks.take, "self.end_series()", "pass"),
     a_parent_goes_after_its_lock_was_rolled_back: (RowLocks.restore, "self.referenced.discard(key)", "pass"),
     a_transaction_deletes_the_parent_that_it_has_locked: (
         statement_locks.is_kept,

@@ -42,15 +42,18 @@ from shardforge.server.pgwire.greeting import Closed
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
 from shardforge.server.pgwire.rows import Shapes
+from shardforge.server.pgwire.series import Series
 from shardforge.server.pgwire.simple import Simple
 from shardforge.server.pgwire.statement_timer import StatementTimer
 from shardforge.server.sessions import shutdown_error
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange
+from shardforge.sql.session.fastpath.series import lock_series
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.types.encodings import UTF8
+from shardforge.txn.row_locks import RowLocks
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection
@@ -110,6 +113,10 @@ class Conversation:
         """The body of the last Query or Execute."""
         self._answers_from = self._answers_end = 0
         """The positions in the output between which its answers stand."""
+        self._series: RowLocks | None = None
+        """The locks that were taken ahead for a series of executions. The flow answers all of its messages."""
+        self._series_messages = 0
+        """How many of them are left."""
 
     # ------------------------------------------------------------ the loop
 
@@ -135,6 +142,10 @@ class Conversation:
             # A Sync behind a statement that waited has nothing to wait for as a rule; one that is half done has.
             if begun or kind != SYNC or self._skipping or not self._try_ready():
                 await self._answer(kind, body)
+            if self._series is not None:
+                self._series_messages -= 1
+                if not self._series_messages:
+                    self._end_series()
             if self._connection.terminated is not None:
                 raise self._connection.terminated
             if self._connection.lost:
@@ -147,6 +158,7 @@ class Conversation:
         """Between two messages: wait for a slow client, or let the others run."""
         self.pauses = True
         if not self.output.writable:
+            self._end_series()
             await self.output.drained()
         else:
             if self._slice_ends:
@@ -451,6 +463,7 @@ class Conversation:
 
     async def _failed(self, error: DatabaseError) -> None:
         session = self.session
+        self._end_series()
         await followed_by(log_deadlock(session.instance, error), session.fail)
         await self._extended.end_transaction()
         self._log.failed(session, self.kind, error)
@@ -534,13 +547,28 @@ class Conversation:
     async def _execute(self, name: str, rows_max: int, outcome: Outcome | None, *, waited: bool) -> None:
         portal = self._extended.portals.get(name)
         prepared = portal.prepared if portal is not None else None
-        if prepared is not None and not waited:
+        if portal is not None and prepared is not None and not waited:
             self._begin_statement(prepared)
+            if self._may_begin_series(prepared):
+                series = Series(prepared, self._extended.templates, self._connection.coming)
+                self._series = await lock_series(self.session, prepared, portal.params, series.parameters())
+                self._series_messages = series.messages + 1
         copying = await self._extended.execute(name, rows_max, outcome)
         if copying is not None:
             await self.copy(copying)
         if prepared is not None:
             self.log_done(prepared)
+
+    def _may_begin_series(self, prepared: Prepared) -> bool:
+        coming = self._connection.coming
+        if self._series is not None or not coming or coming[0][0] != BIND:
+            return False
+        return prepared.kind == "insert" and self.session.settings.client_encoding == UTF8
+
+    def _end_series(self) -> None:
+        if self._series is not None:
+            self._series.end_series()
+            self._series = None
 
     def _begin_statement(self, prepared: Prepared) -> None:
         self.kind, self.began = prepared.kind, perf_counter()

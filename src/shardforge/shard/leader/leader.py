@@ -85,6 +85,8 @@ class Holder:
         """The rows that it holds or waits for, each with the version that a write would replace."""
         self.allocated: tuple[int, NextLocked] | None = None
         """The step and the answer of its last `LockNext`, which may come again."""
+        self.named: tuple[int, dict[bytes, LockStrength | None]] | None = None
+        """The last step that has locked rows which entries name, and how it held each of them before."""
         self.writes: Sequence[KeyValue] = ()
         self.streamed: KeyTable[bool] | None = None
         """The keys of its early intents, and whether each leaves a row."""

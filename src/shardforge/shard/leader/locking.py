@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
+from shardforge.shard.calls.lock_messages import PLAIN, GrantedEach, LockEach, Offered, Wish, Withdraw
 from shardforge.shard.calls.messages import (
     DONE,
     Done,
@@ -30,9 +31,60 @@ from shardforge.storage.newest_cache import ABSENT, Entry
 VERDICT_SECONDS: Final = 2.0
 """How long NOWAIT and SKIP LOCKED wait for a transaction that is committing."""
 REMINDER_SECONDS: Final = 0.1
+_FETCHED_KEYS_MIN: Final = 4
+"""Fewer keys are sooner read one by one than sorted and read together."""
 
 NextKey: TypeAlias = Callable[[bytes], tuple[int, bytes] | None]
 """Allocates a value of a serial primary key without waiting, and returns it with its row's key."""
+
+
+class _Offers:
+    """The rows that one call locks without waiting. So their order cannot cause a deadlock."""
+
+    def __init__(self, leader: Leader, holder: Holder) -> None:
+        self._leader = leader
+        self._holder = holder
+        self._size = 0
+        self.has_met = False
+        """Whether a proposed key has a row, or may get one from another transaction."""
+        self.named: list[tuple[bytes, LockStrength, Offered]] = []
+
+    def take_all(self, keys: Sequence[bytes], wish: Wish) -> list[Offered]:
+        """Lock those of the keys that are free, and the rows that they name."""
+        if len(keys) >= _FETCHED_KEYS_MIN:
+            self._leader.fetch(keys)
+        vacant, present, named = wish.vacant, wish.present, wish.named
+        rows: list[Offered] = []
+        for key in keys:
+            row = self._take(key, vacant, present)
+            rows.append(row)
+            if present is not vacant and (row is None or not row[0] or row[1][1] is not None):
+                self.has_met = True
+            if named is not None and row is not None and row[0] and (value := row[1][1]) is not None:
+                self._take_named(value, named)
+        return rows
+
+    def _take(self, key: bytes, vacant: LockStrength, present: LockStrength | None) -> Offered:
+        leader, txn = self._leader, self._holder.txn
+        newest = leader.try_newest(key) if self._size < ANSWER_BYTES else None
+        if newest is None:
+            return None
+        strength = vacant if newest[1] is None else present
+        if strength is None:
+            if not _is_staying(leader, txn, key):
+                return None
+        elif not leader.take(self._holder, key, strength, newest[0]):
+            return None if _committing_holders(leader, txn, key, strength) else (False, ABSENT)
+        self._size += len(newest[1] or b"")
+        return strength is not None, newest
+
+    def _take_named(self, key: bytes, strength: LockStrength) -> None:
+        leader, holder = self._leader, self._holder
+        if key in leader.descriptor.span:
+            if holder.named is None or holder.named[0] != holder.step:
+                holder.named = holder.step, {}
+            holder.named[1].setdefault(key, leader.locks.holds(key, holder.txn))
+            self.named.append((key, strength, self._take(key, strength, strength)))
 
 
 def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
@@ -46,8 +98,20 @@ def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
 
 
 def lock_free(leader: Leader, call: LockFree) -> Granted:
-    """Lock the rows that are free. It waits for nobody, so their order cannot cause a deadlock."""
-    return _take_free(leader, _at_step(leader, call.txn, call.step), call.keys, call.strength)
+    """Lock the rows that are free, for a cluster whose version lacks `LockEach`."""
+    offers = _Offers(leader, _at_step(leader, call.txn, call.step))
+    return Granted(leader.lock_epoch, offers.take_all(call.keys, PLAIN[call.strength]))
+
+
+def lock_each(leader: Leader, call: LockEach) -> GrantedEach:
+    """Lock the rows that are free, each as its wish says."""
+    offers = _Offers(leader, _at_step(leader, call.txn, call.step))
+    parts: list[list[Offered]] = []
+    for wish, keys in call.parts:
+        if offers.has_met and not wish.is_proposal:
+            break
+        parts.append(offers.take_all(keys, wish))
+    return GrantedEach(leader.lock_epoch, parts, offers.named)
 
 
 def lock_next(leader: Leader, call: LockNext) -> NextLocked:
@@ -56,25 +120,9 @@ def lock_next(leader: Leader, call: LockNext) -> NextLocked:
     if holder.allocated is None or holder.allocated[0] != call.step:
         allocated, span = leader.sql.next_key(call.serial), leader.descriptor.span
         keys = [allocated[1]] if allocated is not None and span.start <= allocated[1] < span.end else []
-        granted = _take_free(leader, holder, keys, LockStrength.UPDATE)
+        granted = Granted(leader.lock_epoch, _Offers(leader, holder).take_all(keys, PLAIN[LockStrength.UPDATE]))
         holder.allocated = call.step, NextLocked(None if allocated is None else allocated[0], keys, granted)
     return holder.allocated[1]
-
-
-def _take_free(leader: Leader, holder: Holder, keys: Sequence[bytes], strength: LockStrength) -> Granted:
-    leader.fetch(keys)
-    rows: list[tuple[bool, Entry] | None] = []
-    size = 0
-    for key in keys:
-        newest = leader.try_newest(key) if size < ANSWER_BYTES else None
-        if newest is None:
-            rows.append(None)
-        elif leader.take(holder, key, strength, newest[0]):
-            rows.append((True, newest))
-            size += len(newest[1] or b"")
-        else:
-            rows.append(None if _committing_holders(leader, holder.txn, key, strength) else (False, ABSENT))
-    return Granted(leader.lock_epoch, rows)
 
 
 def lock_row(leader: Leader, call: LockRow) -> Granted | Coroutine[Any, Any, Granted]:
@@ -170,14 +218,18 @@ async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
             if leader.newest(call.key)[1] is None:
                 newest = await version_of(leader, call.key, INFINITY)
                 return newest if newest[1] is None else None
-    elif (
-        call.wait is LockWaitPolicy.UNLESS_STAYING
-        and LockStrength.UPDATE not in dict(leader.locks.holders(call.key)).values()
-        and not leader.meets_spans(call.txn, call.key, LockStrength.KEY_SHARE)
-    ):
+    elif call.wait is LockWaitPolicy.UNLESS_STAYING and _is_staying(leader, call.txn, call.key):
         newest = await version_of(leader, call.key, INFINITY)
         return None if newest[1] is None else newest
     return None
+
+
+def _is_staying(leader: Leader, txn: TxnId, key: bytes) -> bool:
+    """Whether no other transaction can be deleting a row."""
+    for other, held in leader.locks.holders(key):
+        if held is LockStrength.UPDATE and other != txn:
+            return False
+    return not leader.meets_spans(txn, key, LockStrength.KEY_SHARE)
 
 
 def lock_spans(leader: Leader, call: LockSpans) -> Done:
@@ -199,3 +251,12 @@ def unlock(leader: Leader, call: Unlock) -> Done:
     for key, kept in call.rows:
         leader.give_back(holder, key, kept)
     return DONE
+
+
+def withdraw(leader: Leader, call: Withdraw) -> Done:
+    """Unlock, and also take back the named rows of a call whose answer nobody has seen, unless a later call came."""
+    holder = leader.holders.get(call.txn)
+    if holder is not None and holder.named is not None and holder.named[0] == holder.step == call.withdrawn:
+        for key, before in holder.named[1].items():
+            leader.give_back(holder, key, before)
+    return unlock(leader, call)

@@ -9,7 +9,7 @@ from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
-from shardforge.shard.calls import messages
+from shardforge.shard.calls import lock_messages, messages
 from shardforge.shard.calls.copy_messages import AskReadIndex
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
@@ -103,9 +103,11 @@ class Leaders:
             messages.Describe.answered_by(reads.describe),
             messages.LockRow.answered_by(locking.lock_row),
             messages.LockFree.answered_by(locking.lock_free),
+            lock_messages.LockEach.answered_by(locking.lock_each),
             messages.LockNext.answered_by(locking.lock_next),
             messages.LockSpans.answered_by(locking.lock_spans),
             messages.Unlock.answered_by(locking.unlock),
+            lock_messages.Withdraw.answered_by(locking.withdraw),
             messages.OnePhaseCommit.answered_by(commits.decide),
             messages.Prewrite.answered_by(commits.prewrite),
             messages.Check.answered_by(validation.check),

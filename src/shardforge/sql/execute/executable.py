@@ -29,6 +29,8 @@ from shardforge.sql.execute.context import (
     Running,
 )
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
+from shardforge.sql.execute.dml.insert import Insert
+from shardforge.sql.execute.dml.insert_locks import Foresight
 from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.fastpath.parameters import Parameters
@@ -105,6 +107,11 @@ class Executable:
             self.way = ways.ONE_ROW
         elif self.short_query is not None:
             self.way = self.short_query.way
+
+    def foresight(self) -> Foresight | None:
+        """What tells the keys of an INSERT before it runs. None if only running it can tell them."""
+        is_plain = self.plan.failure is None and self.plan.given is None
+        return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
 
     def only_key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:
         """The key of the one row that an UPDATE locks first. None if it has no such row, or may fail before that."""

@@ -13,17 +13,18 @@ from typing import TYPE_CHECKING, Any, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts
+from shardforge.shard.calls.lock_messages import Wish
 from shardforge.sql.execute.constraints.details import about_key, current_viewer
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.constraints.work_queue import Task
-from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.context import ExecContext, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.table_changes import Referenced, TableChange
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
-from shardforge.txn.statement_locks import REFERENCED_MAX, is_kept
+from shardforge.txn.statement_locks import REFERENCED_ENTRY, REFERENCED_MAX, REFERENCED_ROW, is_kept
 from shardforge.txn.writes import LOCKS_MIN
 
 if TYPE_CHECKING:
@@ -78,14 +79,11 @@ class ForeignKeys:
         for reference, task in self._checks:
             reference.expect(task, changes, run, alone=alone)
 
-    def referenced(self, rows: Sequence[Row], run: Run) -> Iterator[bytes]:
-        """The keys that the checks of new rows lock first, at the end of their statement."""
+    def referenced(self, rows: Sequence[Row], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
+        """The keys that the checks of new rows lock at the end of their statement."""
         for reference in self._references:
-            if run.exec.deferral.deferred(reference.key):
-                continue
-            if not reference.to_primary_key:
-                return
-            yield from reference.keys_of_rows(rows)
+            if not context.deferral.deferred(reference.key):
+                yield from reference.keys_of_rows(rows)
 
     def moved(self, change: Changed, between: Collection[int], run: Run) -> None:
         """A row has gone to another partition. For the keys to the tables above, that is an update.
@@ -114,21 +112,21 @@ class _Reference:
         self._target = referenced.target
         self._keys = ReferencedKeys(referenced)
         self._to_target = KeyTypes(change.table, self.key, referenced.target).to_target
-        self.to_primary_key = self._keys.primary
 
     def task(self) -> Task:
         """A new task for its checks. The caller keeps it, because it would make a cycle here."""
-        return Task(self._change.table.id, self.key, self._check, self._first_keys if self.to_primary_key else None)
+        return Task(self._change.table.id, self.key, self._check, self._first_keys)
 
-    def keys_of_rows(self, rows: Sequence[Row]) -> Iterator[bytes]:
+    def keys_of_rows(self, rows: Sequence[Row]) -> Iterator[tuple[bytes, Wish]]:
         """The keys that rows refer to."""
         return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)))
 
-    def _first_keys(self, due: Sequence[Referring]) -> Iterator[bytes]:
+    def _first_keys(self, due: Sequence[Referring]) -> Iterator[tuple[bytes, Wish]]:
         return self._keys_of(dict.fromkeys(item[:-1] for item in each(due[:REFERENCED_MAX])))
 
-    def _keys_of(self, wanted: Collection[Values]) -> Iterator[bytes]:
-        return filter(None, map(self._key_of, each(wanted)))
+    def _keys_of(self, wanted: Collection[Values]) -> Iterator[tuple[bytes, Wish]]:
+        wish = REFERENCED_ROW if self._keys.primary else REFERENCED_ENTRY
+        return ((key, wish) for key in map(self._key_of, each(wanted)) if key is not None)
 
     def _key_of(self, values: Values) -> bytes | None:
         return None if None in values else self._keys.of(self._to_target(values))
@@ -206,7 +204,7 @@ class _Reference:
         """Lock the row with this primary key; False where that is not all there is to do."""
         if len(run.transaction.locks) >= LOCKS_MIN:
             return False  # only `lock` turns many locks into spans
-        key = self._key_of(values) if self.to_primary_key else None
+        key = self._key_of(values) if self._keys.primary else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE)
         return lock is not None and lock.value is not None
 

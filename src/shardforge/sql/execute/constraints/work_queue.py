@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.calls.lock_messages import Wish
 from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Section, Spool
 from shardforge.sql.execute.spilling.spools import Spools
 
@@ -41,7 +42,7 @@ class Task:
         table: int,
         constraint: Deferrable | None,
         work: Callable[[Sequence[Any], Run], Awaitable[None]],
-        referenced: Callable[[Sequence[Any]], Iterable[bytes]] | None = None,
+        referenced: Callable[[Sequence[Any]], Iterable[tuple[bytes, Wish]]] | None = None,
     ) -> None:
         self.table = table
         """The table whose change brings it about."""
@@ -49,7 +50,7 @@ class Task:
         """The constraint that may defer it to the end of the transaction."""
         self.work = work
         self.referenced = referenced
-        """Gives the keys of the first rows that it locks, if it is the check of a foreign key to a primary key."""
+        """Gives the first keys that it locks, if it is the check of a foreign key."""
 
 
 class Pending:
@@ -128,7 +129,7 @@ class WorkQueue:
                     yield Pending(task, entries[start:end] if count <= FEW_ITEMS else Section(entries, start, end))
             yield_point()
 
-    def referenced(self, tasks: Container[Task]) -> Iterator[bytes]:
+    def referenced(self, tasks: Container[Task]) -> Iterator[tuple[bytes, Wish]]:
         """The rows that the work of these tasks locks before it does anything else."""
         for pending in self.pending(tasks):
             keys_of = pending.task.referenced

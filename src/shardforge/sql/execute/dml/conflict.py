@@ -10,6 +10,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
+from shardforge.shard.calls.lock_messages import Wish
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.dml.arbiters import NO_ARBITER
 from shardforge.sql.bind.query.from_items import PRESENT
@@ -17,17 +18,21 @@ from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.insert_locks import InsertLocks
 from shardforge.sql.execute.dml.modifiers import Inserter, Tests, Updater
 from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, tables_of
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.dml.target import ORDERED_ROWS_MAX, Changed, Target
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.features import Feature, present
+from shardforge.sql.execute.fastpath.onerow import rules_of
 from shardforge.sql.execute.fastpath.shortcuts import UPSERT_TOGETHER
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
+from shardforge.txn.conditional_locks import proposal
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.statement_locks import keep_referenced
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -72,6 +77,11 @@ class _Arbiters:
             if entry is not None and entry.unique:
                 found.append(entry.key)
         return found
+
+    def proposals(self, wanted: Sequence[Sequence[bytes]], existing: LockStrength) -> dict[bytes, Wish]:
+        """The wishes for the `keys` of some rows. `existing` is the strength for a row that is met."""
+        row, entry = proposal(existing), proposal(existing, is_entry=True)
+        return {key: row if self._primary and not at else entry for keys in wanted for at, key in enumerate(keys)}
 
     def existing(self, keys: Sequence[bytes], taken: Mapping[bytes, bytes]) -> bytes | None:
         """The key of the row that has one of a proposed row's `keys`."""
@@ -143,11 +153,17 @@ def _part_of(index: Index, named: Target, partition: Target) -> Index:
 class Conflict:
     """The ON CONFLICT clause of an INSERT."""
 
-    def __init__(self, node: nodes.Insert, inserter: Inserter, options: RowTests | None, compiler: Compiler) -> None:
+    def __init__(
+        self, node: nodes.Insert, inserter: Inserter, options: RowTests | None, compiler: Compiler, *, numbered: bool
+    ) -> None:
+        """`numbered`: the keys of new rows are row numbers that nobody else has."""
         clause = node.statement.conflict
         assert clause is not None, "there is a clause"
         self._clause = clause
         self._inserter = inserter
+        self._numbered = numbered
+        self._strength = LockStrength.KEY_SHARE if clause.assignments is None else LockStrength.NO_KEY_UPDATE
+        """How a row is locked that is met. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
         self._target = target = inserter.target
         self._arbiters: dict[Partition | None, _Arbiters] = {}
         position, width = target.writer.position, len(target.writer.attnums)
@@ -170,6 +186,8 @@ class Conflict:
         evaluated = [values for values in (node.where, node.assigned) if values is not None]
         tests = present((Feature.ROW_TESTS, any(one is not None for one in (node.met, node.updated, options))))
         waits = any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
+        self.runs_through = not waits and not may_wait(rules_of(target.change))
+        """Whether it waits for nothing but rows, so that it may hold locks before their turn."""
         self._are_apart = not waits and UPSERT_TOGETHER.allows(target.features | tests, fast_paths=compiler.fast_paths)
         """Whether rows with different keys cannot tell in which order they are inserted and updated."""
 
@@ -186,12 +204,35 @@ class Conflict:
             return (*source, 0 if old is None else 1)
         return (*source, *[None] * len(self.replaced), 0) if old is None else (*source, *old, True, 1)
 
-    async def insert(self, rows: Sequence[Row], sources: Sequence[Row], run: Run) -> list[tuple[Row, Row]]:
+    async def insert(
+        self, rows: Sequence[Row], sources: Sequence[Row], run: Run, locks: InsertLocks | None
+    ) -> list[tuple[Row, Row]]:
         """(stored row, what is `_beside` it) of every proposed row that was inserted or has updated another."""
-        updater = self.updater
         found = [self._arbiters_of(row, run) for row in rows]
         wanted = [arbiters.keys(row, run) for arbiters, row in zip(found, rows, strict=True)]
+        referenced: dict[bytes, Wish] = {}
+        if locks is not None:
+            referenced = await locks.ask_proposed(rows, found[0].proposals(wanted, self._strength), run)
         taken = await self._taken([key for each in wanted for key in each], run)
+        if locks is not None and taken:
+            new = [row for row, own in zip(rows, wanted, strict=True) if taken.keys().isdisjoint(own)]
+            await locks.ask_for_new(new, run)
+        done = await self._carry_out(rows, sources, found, wanted, taken, run)
+        if locks is not None:  # unless all rows are new, the checks find out by themselves what they need
+            await keep_referenced(run.transaction, referenced if not taken and len(done) == len(rows) else {})
+        return done
+
+    async def _carry_out(
+        self,
+        rows: Sequence[Row],
+        sources: Sequence[Row],
+        found: Sequence[_Arbiters],
+        wanted: Sequence[list[bytes]],
+        taken: dict[bytes, bytes],
+        run: Run,
+    ) -> list[tuple[Row, Row]]:
+        """Go on with `insert`, once the arbiters' keys are locked."""
+        updater = self.updater
         done: list[tuple[Row, Row]] = []
         touched = KeySet(run.spools)
         if updater is not None:
@@ -208,7 +249,7 @@ class Conflict:
                 if await arbiters.exclude(row, run):
                     continue
                 arbiters.refuse_deferrable()
-                touched.update(await self._inserter.store([row], run))
+                touched.update(await self._inserter.store([row], run, numbered=self._numbered))
                 inserted.update(own)
                 done.append((row, self._beside(source, None)))
             elif updater is not None:
@@ -252,7 +293,7 @@ class Conflict:
         if changes is None:
             return None
         if new:
-            keys = await self._inserter.store([rows[offset] for offset in new], run)
+            keys = await self._inserter.store([rows[offset] for offset in new], run, numbered=self._numbered)
             touched.update(keys)
         if updater is not None and changes:
             await self._target.update(changes, updater.assigned, run)
@@ -304,8 +345,7 @@ class Conflict:
 
     async def _taken(self, keys: Sequence[bytes], run: Run) -> dict[bytes, bytes]:
         """Lock what is free of the keys, and for DO UPDATE what is not; what is stored under the latter."""
-        strength = LockStrength.KEY_SHARE if self.updater is None else LockStrength.NO_KEY_UPDATE
-        held = await run.transaction.lock(keys, strength, WaitPolicy.PROPOSE)
+        held = await run.transaction.lock(keys, self._strength, WaitPolicy.PROPOSE)
         return {lock.key: lock.value for lock in held if lock.value is not None}
 
     async def _update(

@@ -13,7 +13,7 @@ from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.context import BATCH_ROWS, PORTION_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
-from shardforge.sql.execute.dml.insert_locks import InsertLocks
+from shardforge.sql.execute.dml.insert_locks import Foresight, InsertLocks
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
 from shardforge.sql.execute.dml.partitions import tables_of, target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
@@ -22,7 +22,7 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.fastpath.features import Feature, present
-from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow
+from shardforge.sql.execute.fastpath.onerow import InsertOne, OneRow, rules_of
 from shardforge.sql.execute.fastpath.row_functions import insert_function
 from shardforge.sql.execute.fastpath.shortcuts import INSERT_ONE, LOCKS_AHEAD
 from shardforge.sql.execute.operators.basic import ValuesScan, spooled
@@ -69,14 +69,14 @@ class RowMaker:
         self._markers = DefaultMarkers(statement)
         self._defaults: list[Function] = []
         self._default_values: list[tree.Expression] = []
-        self._default_may_wait = False
+        self.default_may_wait = False
         for attnum, expression in statement.defaults:
             if attnum in places or attnum not in writer.position:
                 continue
             places[attnum] = width + len(self._defaults)
             self._defaults.append(compile_expression(expression, {}))
             self._default_values.append(expression)
-            self._default_may_wait |= may_wait(expression)
+            self.default_may_wait |= may_wait(expression)
         null = width + len(self._defaults)
         self.numbered = ROWID_COLUMN in writer.position and ROWID_COLUMN not in places and not table.partitioning
         if self.numbered:
@@ -116,7 +116,7 @@ class RowMaker:
         made: list[Row] = []
         numbers = run.exec.row_numbers if self.numbered else None
         near = run.exec.transaction if self._hashed and len(sources) <= NEAR_ROWS_MAX else None
-        spares = run.exec.session.sequences.spares if self._default_may_wait and len(sources) > 1 else None
+        spares = run.exec.session.sequences.spares if self.default_may_wait and len(sources) > 1 else None
         try:
             for row in sources:
                 if spares is not None:  # so one message fetches a sequence's values for all rows
@@ -135,7 +135,7 @@ class RowMaker:
 
     def one_row(self, values: Sequence[tree.Expression], returning: Returning | None) -> OneRow | None:
         """The fast path for one row of VALUES, unless a default or RETURNING may have to wait."""
-        if self._default_may_wait or (returning is not None and returning.single is None):
+        if self.default_may_wait or (returning is not None and returning.single is None):
             return None
         numbered = self._storage_id if self.numbered else None
         insert = insert_function(values, self._default_values, self._order)
@@ -150,11 +150,13 @@ class Insert(TableOperator):
         self.target = target = target_of(node.change)
         tests = new_row_tests(node, target, compiler)
         self._inserter = Inserter(target, tests)
-        self._conflict = None if statement.conflict is None else Conflict(node, self._inserter, tests.options, compiler)
+        self._maker = RowMaker(statement, target)
+        self._conflict: Conflict | None = None
+        if statement.conflict is not None:
+            self._conflict = Conflict(node, self._inserter, tests.options, compiler, numbered=self._maker.numbered)
         updater = None if self._conflict is None else self._conflict.updater
         super().__init__(node.columns, [self._inserter] if updater is None else [self._inserter, updater])
         self._source = compiler.compile(node.source)
-        self._maker = RowMaker(statement, target)
         replaced = () if self._conflict is None else self._conflict.replaced
         layout = result_layout(statement.row, target.writer.position, (*self._source.columns, *replaced))
         self._returning = Returning(node, layout, compiler, target) if statement.returning is not None else None
@@ -177,13 +179,31 @@ class Insert(TableOperator):
             self.one_row = self._maker.one_row(single, self._returning)
         self._statement = statement
         self._lists_rows = all(isinstance(below, _LISTS) for below in nodes.all_below(node.source))
-        self._asks_ahead = self._conflict is None and LOCKS_AHEAD.allows(features, fast_paths=fast_paths)
+        self._asks_ahead = LOCKS_AHEAD.allows(features, fast_paths=fast_paths) and (
+            self._conflict is None or self._conflict.runs_through
+        )
 
     @cached_property
     def _locks(self) -> InsertLocks | None:
         if not self._asks_ahead or self.may_write:
             return None
         return InsertLocks(self._statement, self.target, numbered=self._maker.numbered)
+
+    @cached_property
+    def foresight(self) -> Foresight | None:
+        """What tells the keys of an execution before it runs. Nothing may wait while later ones hold their keys."""
+        statement, writer = self._statement, self.target.writer
+        single = self._source.single if isinstance(self._source, ValuesScan) else None
+        if single is None or self._locks is None or self._conflict is not None:
+            return None
+        if self._maker.default_may_wait or may_wait(rules_of(self.target.change)):
+            return None
+        if self._returning is not None and self._returning.single is None:
+            return None
+        key = {*writer.key_columns, *writer.primary.shard_key} - ({ROWID_COLUMN} if self._maker.numbered else set())
+        if not key.issubset(statement.targets):
+            return None
+        return Foresight(self._locks, single, self._maker.given, [writer.position[attnum] for attnum in key])
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were inserted or updated, the RETURNING rows)."""
@@ -198,7 +218,7 @@ class Insert(TableOperator):
         if locks is None:
             return await self._insert(sources, run, in_order=True)
         try:
-            if len(sources) == 1:
+            if len(sources) == 1 and self._conflict is None:
                 await locks.ask_with_serial(self._maker.given(tuple(sources[0])), run)
             return await self._insert(sources, run, in_order=True, locks=locks)
         finally:
@@ -257,8 +277,8 @@ class Insert(TableOperator):
         if not proposed:
             return []
         if self._conflict is not None:
-            return await self._conflict.insert(proposed, sources, run)
-        referenced = () if locks is None else await locks.ask(proposed, run)
+            return await self._conflict.insert(proposed, sources, run, locks)
+        referenced = {} if locks is None else await locks.ask(proposed, run)
         await self._inserter.store(proposed, run, numbered=self._maker.numbered)
         if locks is not None:
             await keep_referenced(run.transaction, referenced)

@@ -1,23 +1,30 @@
 """All that an INSERT of VALUES needs from other processes, asked for in one round trip (`txn.statement_locks`).
 
 That is the keys of its rows, and the rows that they refer to. The key of a single row may be a sequence's next value.
+Under ON CONFLICT the arbiters' keys come first, and decide whether the others are locked.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from shardforge.encoding.keys import range_prefix
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, takes_long
+from shardforge.shard.calls.lock_messages import Wish
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.sharing.sequence_service import SerialKey
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.dml.target import Target
+from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.rows import row_function
 from shardforge.sql.types import oids
-from shardforge.txn.statement_locks import REFERENCED_MAX, ask_ahead
+from shardforge.txn.statement_locks import NEW, REFERENCED_MAX, ask_ahead
 
 
 class InsertLocks:
@@ -41,29 +48,74 @@ class InsertLocks:
         if sequence is None or not store.allocates_at(shard, state.spares, state.user.statement_us, sequence):
             return
         takes_long()
-        lock = partial(ask_ahead, run.transaction, self._entries([given], run), self._referenced([given], run))
+        wanted = self.referenced([given], run.exec) | dict.fromkeys(self._entries([given], run), NEW)
+        lock = partial(ask_ahead, run.transaction, wanted)
         allocate = partial(store.allocate_with_locks, state.spares, state.user.statement_us, shard, key, lock)
         await state.user.locked(sequence.id, allocate)
 
-    async def ask(self, rows: Sequence[Row], run: Run) -> list[bytes]:
+    async def ask(self, rows: Sequence[Row], run: Run) -> dict[bytes, Wish]:
         """Ask for what completed rows still need, and return the keys that they refer to."""
-        referenced = self._referenced(rows, run)
+        referenced = self.referenced(rows, run.exec)
         if referenced:  # the new keys alone go in one round trip anyway
-            new = [] if self._numbered else [self._target.writer.row_key(row) for row in each(rows)]
-            await ask_ahead(run.transaction, new + self._entries(rows, run), referenced)
+            await ask_ahead(run.transaction, referenced | self.new_keys(rows, run))
         return referenced
 
-    def _entries(self, rows: Sequence[Row], run: Run) -> list[bytes]:
+    async def ask_proposed(self, rows: Sequence[Row], proposed: Mapping[bytes, Wish], run: Run) -> dict[bytes, Wish]:
+        """As `ask`, for rows that may give way to others. `proposed` are their keys in the arbiters of ON CONFLICT."""
+        wanted = dict(proposed)
+        referenced: dict[bytes, Wish] = {}
+        with suppress(QueryError):  # a key that cannot be made is an error only if its row is inserted
+            referenced = self.referenced(rows, run.exec)
+            for key, wish in each((referenced | self.new_keys(rows, run)).items()):
+                wanted.setdefault(key, wish)
+        await ask_ahead(run.transaction, wanted)
+        return referenced
+
+    async def ask_for_new(self, rows: Sequence[Row], run: Run) -> None:
+        """Ask for the keys of rows that have met no other. A leader leaves them out if any proposal meets a row."""
+        wanted: dict[bytes, Wish] = {}
+        with suppress(QueryError):
+            wanted = self.new_keys(rows, run)
+        await ask_ahead(run.transaction, wanted)
+
+    def new_keys(self, rows: Sequence[Row], ctx: Run | Parameters) -> dict[bytes, Wish]:
+        """The keys and unique entries that new rows lock."""
+        keys = [] if self._numbered else [self._target.writer.row_key(row) for row in each(rows)]
+        return dict.fromkeys(keys + self._entries(rows, ctx), NEW)
+
+    def _entries(self, rows: Sequence[Row], ctx: Run | Parameters) -> list[bytes]:
         return [
             entry.key
             for index in self._unique
             for row in each(rows)
-            if None not in index.values(row, run)
-            for entry in index.entries(row, run)
+            if None not in index.values(row, ctx)
+            for entry in index.entries(row, ctx)
         ]
 
-    def _referenced(self, rows: Sequence[Row], run: Run) -> list[bytes]:
-        return list(islice(self._target.keys.referenced(rows, run), REFERENCED_MAX))
+    def referenced(self, rows: Sequence[Row], context: ExecContext) -> dict[bytes, Wish]:
+        """The keys that the checks of new rows lock."""
+        return dict(islice(self._target.keys.referenced(rows, context), REFERENCED_MAX))
+
+
+class Foresight:
+    """Computes from its parameters which keys an INSERT of one row will lock, before the statement runs."""
+
+    def __init__(
+        self, locks: InsertLocks, values: Sequence[tree.Expression], given: Callable[[Row], Row], key: Iterable[int]
+    ) -> None:
+        """`given` makes a stored row of the values, and `key` has the places in it that the row's key needs."""
+        self._locks = locks
+        self._values = row_function(values, {})
+        self._given = given
+        self._key = list(key)
+
+    def keys(self, context: ExecContext, params: Sequence[Any]) -> dict[bytes, Wish]:
+        """The keys of one execution. Raises what the evaluation of its values will raise."""
+        ctx = Parameters(context, params)
+        row = self._given(tuple(self._values((), ctx)))
+        if any(row[place] is None for place in self._key):
+            return {}
+        return self._locks.referenced([row], context) | self._locks.new_keys([row], ctx)
 
 
 def _sequence_of_key(statement: tree.Insert, target: Target) -> int | None:

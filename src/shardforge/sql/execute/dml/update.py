@@ -16,6 +16,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests, tests_of
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
+from shardforge.sql.execute.dml.delete_locks import DeleteLocks, delete_locks_of
 from shardforge.sql.execute.dml.independence import updates_independently
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
@@ -24,12 +25,13 @@ from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.features import Feature, present
-from shardforge.sql.execute.fastpath.onerow import DeleteByKey, UpdateByKey
+from shardforge.sql.execute.fastpath.onerow import DeleteByKey, UpdateByKey, rules_of
 from shardforge.sql.execute.fastpath.row_functions import update_function
 from shardforge.sql.execute.fastpath.shortcuts import (
     DELETE_BY_KEY,
     DELETE_IN_PORTIONS,
     LOCK_BEFORE_SNAPSHOT,
+    LOCKS_AHEAD,
     UPDATE_BY_KEY,
     UPDATE_IN_PORTIONS,
 )
@@ -70,6 +72,8 @@ class LockedSource:
         """The scan, when it is by the whole primary key."""
         self.met: RowTests | None = None
         """The row security tests for the existing rows."""
+        self.locks: DeleteLocks | None = None
+        """What asks for the rows' further locks together with their own."""
         self._table: TableScanOperator | None = None
         """The scan, when there is nothing else: a row's key and value say all of the source row."""
         if isinstance(source, nodes.Race):  # its rivals give the same rows
@@ -102,9 +106,12 @@ class LockedSource:
         """Read the source to its end, and lock its rows. Raises: Restart, once all are locked."""
         there: Sequence[tuple[bytes, Row]] = []
         seen, changed = KeySet(run.spools), False
-        for rows in portions(await spooled(self._source.open(run), run), BATCH_ROWS):
+        everything = await spooled(self._source.open(run), run)
+        for rows in portions(everything, BATCH_ROWS):
             found = self._by_keys(rows, run)
             await run.changed()
+            if len(rows) == len(everything):
+                await self._ask_ahead(rows, run)
             held = await run.transaction.lock(seen.fresh(found), self._strength, WaitPolicy.BLOCK)
             changed = changed or any(lock.changed for lock in held)
             if not changed:
@@ -127,10 +134,16 @@ class LockedSource:
                 first = await _full_batch(source)
                 if len(first) >= BATCH_ROWS:
                     return await self._each_of_many(first, source, run, change)
+            await self._ask_ahead(first, run)
             found = list((await self._locked(first, run)).items()) if first else []
         for portion in portions(found):
             await change(portion, run)
         return len(found)
+
+    async def _ask_ahead(self, rows: Sequence[Row], run: Run) -> None:
+        """Let `locks` ask for all of the source's rows, if other processes may lead them."""
+        if self.locks is not None and not run.exec.coordinator.is_alone:
+            await self.locks.ask(self._by_keys(rows, run), run)
 
     async def _each_of_many(self, first: list[Row], source: Cursor, run: Run, change: ChangePortion) -> int:
         count = 0
@@ -366,9 +379,18 @@ class Delete(TableOperator):
         if scan is not None and DELETE_BY_KEY.allows(features, fast_paths=fast_paths):
             returning = None if self._returning is None else self._returning.single
             self.one_row = DeleteByKey(scan, self.target, self._places, returning)
+        runs_through = self._source.met is None and not may_wait(rules_of(node.change))
+        if runs_through and LOCKS_AHEAD.allows(features, fast_paths=fast_paths):
+            self._source.locks = delete_locks_of(self.target, self._places)
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""
+        try:
+            return await self._delete(run)
+        finally:
+            run.transaction.row_locks.drop_ahead()
+
+    async def _delete(self, run: Run) -> tuple[int, Sequence[Row]]:
         if self._in_portions:
             return await self._source.each(run, self._change_portion), []
         found = await self._source.rows(run)

@@ -47,7 +47,7 @@ class OneRow(ABC):
         """`indexes` are those whose entries may change."""
         self._indexes = list(indexes)
         self._published = target.journal is not None
-        self.is_self_contained = not may_wait(_rules_of(target.change))
+        self.is_self_contained = not may_wait(rules_of(target.change))
         """Whether a leader may commit it. A function in a CHECK or an index may write or lock other rows."""
 
     @abstractmethod
@@ -86,7 +86,7 @@ class OneRow(ABC):
         return writes
 
 
-def _rules_of(change: TableChange) -> list[object]:
+def rules_of(change: TableChange) -> list[object]:
     """The expressions that a table evaluates for its rows."""
     indexed: list[object] = [*change.index_expressions.values(), *change.index_predicates.values()]
     return [change.checks, change.generated, change.domains, *indexed, *[member.key for member in change.within]]

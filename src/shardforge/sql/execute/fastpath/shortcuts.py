@@ -43,7 +43,7 @@ LOCK_BEFORE_SNAPSHOT: Final = Shortcut(
 """An UPDATE by key locks its row, and then needs no snapshot. A statement trigger would have to fire before that."""
 
 LOCKS_AHEAD: Final = Shortcut(_WITHOUT_TRIGGERS)
-"""An INSERT asks for all its locks in one round trip (`dml/insert_locks.py`)."""
+"""An INSERT or DELETE asks for its locks in one round trip (`dml/insert_locks.py`, `dml/delete_locks.py`)."""
 
 UPSERT_TOGETHER: Final = Shortcut(_WITHOUT_TRIGGERS & ~(Feature.GUARDED_INDEX | Feature.PARTITION_BOUND))
 """ON CONFLICT inserts all new rows at once, and then updates the others."""

@@ -82,7 +82,7 @@ def _needs_no_transaction(session: TransactionControl) -> bool:
     return not session.instance.catalog.locks.exclusive
 
 
-def _try_begin_in_transaction(session: TransactionControl, prepared: Prepared) -> ExecContext | None:
+def try_begin_in_transaction(session: TransactionControl, prepared: Prepared) -> ExecContext | None:
     """Admit a statement into the session's transaction, and return its context."""
     if session.stale is not None or session.settings.as_of:
         return None
@@ -100,7 +100,7 @@ def _try_query(
     if _needs_no_transaction(session):
         context = try_admit(session, prepared, locks_tables=False)
     else:
-        context = _try_begin_in_transaction(session, prepared)
+        context = try_begin_in_transaction(session, prepared)
     if context is None:
         return None
     params = prepared.arguments(params)
@@ -125,7 +125,7 @@ def _try_query(
 def _try_change(
     session: TransactionControl, prepared: Prepared, change: OneRow, params: Sequence[Any]
 ) -> Outcome | Parked | None:
-    context, transaction = _try_begin_in_transaction(session, prepared), session.open_transaction
+    context, transaction = try_begin_in_transaction(session, prepared), session.open_transaction
     if context is None or transaction is None or transaction.writes.large:
         return None
     store = InTransaction(transaction)

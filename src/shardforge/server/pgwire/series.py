@@ -1,0 +1,51 @@
+"""Finds the executions of one statement that a client has sent together, as drivers do for `executemany`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from shardforge.server.formats import LARGE_BYTES, decoded
+from shardforge.server.pgwire import frontend
+from shardforge.server.pgwire.extended import Template
+from shardforge.sql.session.plan_cache.prepared import Prepared
+
+MESSAGES_MAX: Final = 600
+"""A series looks at this many messages. That bounds how long a key is locked before its statement runs."""
+
+
+class Series:
+    """The executions of a statement that follow the running one, with no other message between them."""
+
+    def __init__(
+        self, prepared: Prepared, templates: Mapping[bytes, Template], coming: Sequence[frontend.Message]
+    ) -> None:
+        self._prepared = prepared
+        self._templates = templates
+        self._coming = coming
+        self.messages = 0
+        """The number of coming messages that belong to the executions that `parameters` has given."""
+
+    def parameters(self) -> Iterator[Sequence[Any]]:
+        """Yield the parameters of each execution. Raises what its Bind will raise."""
+        bound: Sequence[Any] | None = None
+        for count, (kind, body) in enumerate(list(islice(self._coming, MESSAGES_MAX)), 1):
+            if bound is None:
+                bound = self._bound(body) if kind == frontend.BIND and len(body) <= LARGE_BYTES else None
+                if bound is None:
+                    return
+            elif kind == frontend.EXECUTE and body.startswith(b"\0"):
+                self.messages = count
+                yield bound
+                bound = None
+            elif kind != frontend.DESCRIBE or body != frontend.UNNAMED_PORTAL:
+                return
+
+    def _bound(self, body: bytes) -> Sequence[Any] | None:
+        """The parameters of a Bind, if it makes the unnamed portal of the same statement."""
+        frame, values = frontend.split_bind(body)
+        template = self._templates.get(frame)
+        if template is None or template.prepared is not self._prepared or template.portal:
+            return None
+        return decoded(values, template.decoders) if len(values) == len(template.decoders) else None

@@ -1,0 +1,34 @@
+"""A DELETE asks other processes for its rows and for their unique entries in one round trip (`txn.statement_locks`)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.rowwriter import IndexWriter
+from shardforge.sql.execute.dml.target import Target
+from shardforge.txn.row_locks import KEYS_A_CALL
+from shardforge.txn.statement_locks import NEW, ask_ahead
+
+
+class DeleteLocks:
+    """The locks of one statement. Requires: nothing but a row is waited for between `ask` and the deletion."""
+
+    def __init__(self, indexes: Sequence[IndexWriter], places: Sequence[int]) -> None:
+        """`places` says where a source row has the columns of the stored one."""
+        self._indexes = indexes
+        self._places = places
+
+    async def ask(self, found: Mapping[bytes, Row], run: Run) -> None:
+        """Ask for rows that were read, and for the entries that they had then. `drop_ahead` must follow."""
+        if len(found) > KEYS_A_CALL:
+            return
+        rows = [tuple([source[place] for place in self._places]) for source in found.values()]
+        entries = [entry for index in self._indexes for row in rows for entry in index.old_entries(row, run)]
+        await ask_ahead(run.transaction, dict.fromkeys([*found, *[one.key for one in entries if one.unique]], NEW))
+
+
+def delete_locks_of(target: Target, places: Sequence[int]) -> DeleteLocks | None:
+    """The locks of a DELETE from this table. None if it has no unique entries that follow from its columns alone."""
+    indexes = [one for one in target.writer.indexes if one.index.unique and not one.is_computed]
+    return DeleteLocks(indexes, places) if indexes else None

@@ -1,0 +1,53 @@
+"""One round trip locks the keys for a series of executions of an INSERT (docs/design/transactions.md).
+
+Each execution then runs as it would alone, and finds its locks waiting. Asking ahead decides nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.calls.lock_messages import Wish
+from shardforge.sql.session.fastpath.choice import try_begin_in_transaction
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.transaction.control import TransactionControl
+from shardforge.txn.coordinator import Isolation
+from shardforge.txn.row_locks import RowLocks
+from shardforge.txn.statement_locks import ask_ahead, worth_asking
+
+
+async def lock_series(
+    session: TransactionControl, prepared: Prepared, first: Sequence[Any], further: Iterable[Sequence[Any]]
+) -> RowLocks | None:
+    """Lock ahead for the execution that is about to run, and for those behind it. None: nothing was asked for.
+
+    The caller has to call `end_series` on the result, when the last of them has run or one has failed.
+    """
+    if prepared.executable is None or session.status == "E" or session.read_only or session.coordinator.is_alone:
+        return None
+    foresight = prepared.executable.foresight()
+    context = None if foresight is None else try_begin_in_transaction(session, prepared)
+    transaction = session.open_transaction
+    if foresight is None or context is None or transaction is None:
+        return None
+    if transaction.isolation is not Isolation.READ_COMMITTED and not transaction.snapshot:
+        return None  # the admission of the statement has to allocate the snapshot (rule R9)
+    wanted: dict[bytes, Wish] = {}
+    with suppress(DatabaseError):  # the execution raises it again in its turn, and the series ends there
+        wanted = worth_asking(transaction, foresight.keys(context, prepared.arguments(first)))
+        for params in further if wanted else ():
+            yield_point()
+            for key, wish in foresight.keys(context, prepared.arguments(params)).items():
+                wanted.setdefault(key, wish)
+    if not wanted:
+        return None
+    try:
+        await ask_ahead(transaction, wanted)
+        transaction.row_locks.keeps_ahead = True
+    finally:
+        transaction.row_locks.drop_ahead()
+    return transaction.row_locks
