@@ -257,6 +257,10 @@ class Engine(Readable, Protocol):
         """Give back the space of removed keys in the span. Raises NoSpaceError where that needs more room."""
         ...
 
+    def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
+        """Flush, and return about how many bytes the files still hold of each of these emptied spans; blocks."""
+        ...
+
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """The spans of files in which nothing counts any more; blocks."""
         ...

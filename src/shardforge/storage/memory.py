@@ -347,6 +347,10 @@ class MemoryEngine:
     def compact(self, start: bytes, end: bytes) -> None:
         """Do nothing: removed keys hold no space."""
 
+    def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
+        """No bytes: removed keys hold no space."""
+        return [0] * len(spans)
+
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """No spans: memory has no files."""
         return []

@@ -1,11 +1,16 @@
-"""When a replica has its files rewritten after versions were collected."""
+"""When a replica has its files rewritten after versions were collected, or spans were emptied."""
 
+import random
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 
 from shardforge.adapters.clock import SystemClock
 from shardforge.shard.replica.compaction import Compactor
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
+from tests.three_nodes import until
 
 MB = 1 << 20
 
@@ -27,3 +32,44 @@ async def test_an_idle_shard_compacts_a_small_part_of_its_keys_only_where_that_i
     await compactor.tick(lacks_space=False)
     assert compactor.busy == expected
     await compactor.stop()
+
+
+async def test_emptied_spans_are_compacted_once_their_bytes_are_worth_it(tmp_path):
+    async def run(call):
+        compacted.extend([call.args] if getattr(call, "func", None) == engine.compact else [])
+        return call()
+
+    async def empty(*tables: int) -> list[int]:
+        """Return the tables whose compaction follows."""
+        spans = [(b"v%02d" % table, b"v%02d" % (table + 1)) for table in tables]
+        for span in spans:
+            engine.delete_span(*span)
+        compactor.cleared(spans)
+        return await done()
+
+    async def done() -> list[int]:
+        await until(lambda: not compactor.busy)
+        found, compacted[:] = [int(start[1:]) for start, _ in compacted], []
+        return found
+
+    compacted, chance = [], random.Random(1)
+    with closing(RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 16 << 20))) as engine:
+        engine.write(
+            [(b"v%02d-%03d" % (table, row), chance.randbytes(1000)) for table in range(20) for row in range(100)]
+        )
+        engine.flush()
+        size = engine.approximate_size()
+        machine = SimpleNamespace(id=1, applied=1, engine=engine, size_bytes=size)
+        context = SimpleNamespace(blocking=SimpleNamespace(run=run), clock=SystemClock())
+        compactor = Compactor(machine, context, pytest.fail, pytest.fail)
+        await compactor.tick(lacks_space=False)  # the first one looks for files in which nothing counts
+        assert await empty(3, 40) == []
+        assert engine._flushed == engine._cleared
+        assert await empty(5) == []
+        assert await empty(7) == [3, 5, 7]
+        assert engine.approximate_size() < 0.9 * size
+        assert await empty(9) == []
+        await compactor.tick(lacks_space=False)
+        assert await done() == []
+        await compactor.tick(lacks_space=True)
+        assert await done() == [9]

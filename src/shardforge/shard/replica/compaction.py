@@ -3,7 +3,8 @@
 RocksDB compacts where much is written. Left alone it would keep, for as long as nobody writes, the other half of a
 split shard, dropped tables, and deleted rows. So a compaction is asked for:
 
-    at once       after a split, and when a span was emptied
+    at once       after a split
+    by bytes      when the emptied spans together hold an eighth of the files, or 8 MB; on a nearly full disk, after any
     by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
     when idle     after many were removed, as scans have to step over them until then; by count for small shards too;
                   and where the files are small for the number of removed versions, which may have been the wide ones
@@ -35,6 +36,11 @@ MANY_KEYS: Final = 10_000
 """A scan takes milliseconds to step over this many removed keys."""
 BYTES_A_KEY: Final = 4096
 """An idle shard may rewrite this many bytes for each removed key, so compactions cost a multiple of the writes."""
+DEAD_PART: Final = 8
+"""Emptied spans wait for their compaction while they hold less than one byte in this many of the files.
+
+However small a span is, its compaction rewrites the whole files that it lies in.
+"""
 _VERSIONS: Final = b"v"
 _INTENTS: Final = b"i"
 """The first bytes of the engine's keys of versions and of intents, as in `mvcc.KINDS`."""
@@ -57,6 +63,10 @@ class Compactor:
         self._clock = context.clock
         self._failed = failed
         self._wanted: list[Bounds] = []
+        self._emptied: list[Bounds] = []
+        """The spans that were emptied, and whose bytes are still to be counted."""
+        self._dead: dict[Bounds, int] = {}
+        """The emptied spans that wait for their compaction, with the bytes that the files hold of each."""
         self._task: asyncio.Task[None] | None = None
         self._compacting = False
         self._rest_until_ns = 0
@@ -79,7 +89,15 @@ class Compactor:
     def want(self, spans: Sequence[Bounds]) -> None:
         """Have spans of the engine compacted in the background."""
         self._wanted += [span for span in spans if span not in self._wanted]
-        if self._wanted and not self.busy:
+        self._begin()
+
+    def cleared(self, spans: Sequence[Bounds]) -> None:
+        """Note that spans of the engine were emptied. They slow reads down until it is flushed, so that begins now."""
+        self._emptied += spans
+        self._begin()
+
+    def _begin(self) -> None:
+        if (self._wanted or self._emptied) and not self.busy:
             self._task = asyncio.create_task(self._run(), name=f"tidy-{self._machine.id}")
 
     def removed(self, keys: Sequence[bytes]) -> None:
@@ -94,6 +112,8 @@ class Compactor:
         if not self._looked:
             self._looked = True
             self.want(await self._blocking.run(self._machine.engine.dead_spans))
+        if lacks_space:
+            self._want_dead()
         idle, self._applied = self._applied == self._machine.applied, self._machine.applied
         if not self._removed or self.busy:
             return
@@ -111,34 +131,55 @@ class Compactor:
             self._removed, self._removed_spans = 0, {}
 
     async def _run(self) -> None:
-        while self._wanted:
-            span, began = self._wanted.pop(0), self._clock.monotonic_ns()
-            failure = await self._compact(span)
+        while self._wanted or self._emptied:
+            began = self._clock.monotonic_ns()
+            failure = await self._step()
             now = self._clock.monotonic_ns()
             self._rest_until_ns = now + REST * (now - began)
             if failure is None:
                 continue
             if not lacks_room(failure):
-                self._wanted.clear()
+                self._wanted, self._emptied = [], []
                 self._failed(failure)
                 return
             self._stopped()
-            self._wanted.append(span)  # another one may need less room, and make some
             await self._clock.sleep(max(AGAIN_SECONDS, REST * (now - began) / 1e9))
 
-    async def _compact(self, span: Bounds) -> OSError | DatabaseError | None:
+    async def _step(self) -> OSError | DatabaseError | None:
         self._compacting = True
         try:
-            await self._blocking.run(partial(self._machine.engine.compact, *span))
+            await (self._count_emptied() if self._emptied else self._compact_next())
         except (OSError, DatabaseError) as error:
             return error
         finally:
             self._compacting = False
         return None
 
+    async def _compact_next(self) -> None:
+        span = self._wanted.pop(0)
+        try:
+            await self._blocking.run(partial(self._machine.engine.compact, *span))
+        except (OSError, DatabaseError):
+            self._wanted.append(span)  # another one may need less room, and make some
+            raise
+
+    async def _count_emptied(self) -> None:
+        emptied, spans = self._emptied, list(self._emptied)
+        sizes = await self._blocking.run(partial(self._machine.engine.dead_bytes, spans))
+        if emptied is not self._emptied:  # `stop` has come between
+            return
+        del emptied[: len(spans)]
+        self._dead.update({span: size for span, size in zip(spans, sizes, strict=True) if size})
+        if sum(self._dead.values()) >= min(WORTHWHILE_BYTES, self._machine.size_bytes // DEAD_PART):
+            self._want_dead()
+
+    def _want_dead(self) -> None:
+        dead, self._dead = list(self._dead), {}
+        self.want(dead)
+
     async def stop(self) -> None:
         """Begin no further compaction, and return when the one under way has ended."""
-        task, self._wanted = self._task, []
+        task, self._wanted, self._emptied, self._dead = self._task, [], [], {}
         while task is not None and not task.done():
             if self._compacting:
                 await asyncio.wait([task], timeout=AGAIN_SECONDS)

@@ -476,7 +476,7 @@ class Replica:
         """Act on a batch that the engine has taken. If it holds several entries, `first` is the index of the first."""
         self.group.reader.applied(self.machine.state, first)
         if application.cleared and application.divided is None:
-            self.compactions.want(application.cleared)  # only a compaction shows that the shard has shrunk
+            self.compactions.cleared(application.cleared)
         if application.promised < 0:  # resolved intents fill the memtable as logged values do
             self.flusher.logged(-application.promised)
         for keys in application.removed:

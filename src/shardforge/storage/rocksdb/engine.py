@@ -313,6 +313,11 @@ class RocksEngine(RocksReader):
             self.retire()
             raise no_space()
 
+    def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
+        """Flush, and return about how many bytes the files still hold of each of these emptied spans. It blocks."""
+        self.flush()
+        return self._sizes().bytes_of(spans)
+
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """Return the spans of files in which nothing counts any more. It blocks."""
         return self._sizes().dead_spans()

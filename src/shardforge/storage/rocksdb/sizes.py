@@ -6,6 +6,7 @@ No pair is read but one in each of a few hundred slices, which tells whether any
 from __future__ import annotations
 
 import logging
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -45,6 +46,26 @@ class FileSizes:
         """The spans of files in which no key counts any more."""
         spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._files})
         return [span for span in spans if self._first_key(*span) is None]
+
+    def bytes_of(self, spans: Sequence[Bounds]) -> list[int]:
+        """The bytes of the blocks that end in each span, whether their keys still count or not."""
+        if sum(file["size"] for file in self._files) < BYTES_MIN:
+            return [0] * len(spans)
+        large = self._bytes_of([pieces_span(start, end) for start, end in spans])
+        return [size + more for size, more in zip(self._bytes_of(spans), large, strict=True)]
+
+    def _bytes_of(self, spans: Sequence[Bounds]) -> list[int]:
+        """Read each file's index once, because a test suite empties hundreds of tables together."""
+        sizes = [0] * len(spans)
+        for file in self._files:
+            met = [n for n, (start, end) in enumerate(spans) if file["start_key"] < end and start <= file["end_key"]]
+            if not met:
+                continue
+            blocks = self._blocks(file, min(spans[n][0] for n in met), max(spans[n][1] for n in met))
+            for n in met:
+                first, behind = (bisect_left(blocks, (bound, 0)) for bound in spans[n])
+                sizes[n] += sum(size for _, size in blocks[first:behind])
+        return sizes
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
         """Keys of a span in order, each with the bytes from it to the next; None where the files hold little."""
