@@ -13,6 +13,10 @@ CACHE_MAX: Final = 256 * MIB
 WRITE_BUFFER_MAX: Final = 64 * MIB
 PROGRAM_BYTES: Final = 128 * MIB
 """A node at rest, with some connections."""
+BYTES_FOR_A_PLAN: Final = 4 * MIB
+"""Nobody counts the memory of plans. So one is kept for many times its size, and together they stay in the overhead."""
+PLANS_MIN: Final = 1000
+PLANS_MAX: Final = 20_000
 
 
 def apportioned(config: Config) -> Config:
@@ -31,6 +35,13 @@ def apportioned(config: Config) -> Config:
         columns=replace(columns, memory=columns.memory or limit // 4),
         vectors=replace(vectors, memory=vectors.memory or limit // 4),
     )
+
+
+def plans_max(config: Config) -> int:
+    """How many statements keep their plans."""
+    if config.sql.statement_cache_size >= 0:
+        return config.sql.statement_cache_size
+    return min(max(apportioned(config).cluster.memory // BYTES_FOR_A_PLAN, PLANS_MIN), PLANS_MAX)
 
 
 def overhead_of(limit: int) -> int:

@@ -309,7 +309,10 @@ class SqlConfig:
         "", values.text, "a locale such as en_US.UTF-8", "The locale of a new cluster's databases. Empty: byte order."
     )
     statement_cache_size: int = key(
-        1000, values.integer(0, 100_000), "an integer from 0 to 100000", "How many statements keep their plans."
+        -1,
+        values.integer(-1, 100_000),
+        "an integer from -1 to 100000",
+        "How many statements keep their plans. -1: one for each 4MB of cluster.memory, from 1000 to 20000.",
     )
     slow_statement_ms: int = key(
         1000,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.config import MIB, load
-from shardforge.config.memory import apportioned
+from shardforge.config.memory import apportioned, plans_max
 from shardforge.config.resources import core_count
 from shardforge.scheduler.heap import TRIMS, Trims
 
@@ -21,6 +21,13 @@ def test_sizes_that_are_not_set_come_from_the_limit(limit: str, sizes: list[int]
     found = [*caches, config.sql.transaction_memory, config.columns.memory, config.vectors.memory]
     assert found == [size * MIB for size in sizes]
     assert apportioned(config) == config
+
+
+@pytest.mark.parametrize(
+    ("limit", "size", "plans"), [("1GB", -1, 1000), ("16GB", -1, 4096), ("512GB", -1, 20_000), ("16GB", 0, 0)]
+)
+def test_the_plan_cache_grows_with_the_limit_unless_its_size_is_set(limit: str, size: int, plans: int) -> None:
+    assert plans_max(load(flags={("cluster", "memory"): limit, ("sql", "statement_cache_size"): size})) == plans
 
 
 @pytest.mark.parametrize(
