@@ -39,7 +39,7 @@ COMPILED: Final = {
     "server": "begun formats sessions statement_log",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
-        "backend connection conversation extended flow frontend output row_writer rows simple statement_timer"
+        "backend connection conversation extended flow frontend output reported row_writer rows simple statement_timer"
     ),
     "shard.calls": "replies verdicts",
     "shard.client": "client door router",
@@ -72,14 +72,14 @@ COMPILED: Final = {
     "sql.replication": "order pgoutput tables",
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance process session state",
-    "sql.session.commands": "dispatch",
+    "sql.session.commands": "blocks dispatch set_parameter",
     "sql.session.fastpath": "choice parked_call parked_query parked_rows",
     "sql.session.fastpath.routing": "changes queries requests routed_plans",
     "sql.session.plan_cache": "cache dependencies prepared route templates",
-    "sql.session.preparing": "lookup",
+    "sql.session.preparing": "lookup named_commands",
     "sql.session.results": "outcome parked",
     "sql.session.settings": "names values",
-    "sql.session.transaction": "admission commit control",
+    "sql.session.transaction": "admission commit control savepoint table_locks",
     "sql.statistics": "changes",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",

@@ -124,8 +124,8 @@ class ParameterDecoder:
 
     def decoders(self, types: tuple[int, ...], formats: tuple[int, ...]) -> list[Decoder]:
         """The decoders of parameters of these types in these formats, one for each."""
-        if self._settings.version != self._version:
-            self._version = self._settings.version
+        if self._settings.meaning_version != self._version:
+            self._version = self._settings.meaning_version
             self._decoders.clear()
         key = (types, formats)
         found = self._decoders.get(key)

@@ -139,6 +139,11 @@ class Transaction(Reader):
         """Whether there is anything to commit."""
         return bool(self.writes.values) or self.streamed is not None
 
+    @property
+    def is_private(self) -> bool:
+        """Whether it is open and no leader knows of it, so that `Coordinator.forget` is all that its end needs."""
+        return self.is_open and not self.has_written and not self.row_locks.shards
+
     def has_changed(self, key: bytes) -> bool:
         """Whether the transaction may have written or deleted the key. The answer is exact until its locks escalate."""
         return key in self.writes.values or self.may_be_intent(key)
@@ -221,6 +226,18 @@ class Transaction(Reader):
             if self.definitions is not None and self.definitions.has_pending_ddl():
                 await self.definitions.catch_up()
         return self.snapshot
+
+    def try_snapshot(self, least: int) -> None:
+        """Take the snapshot if that needs no waiting, and it is at least `least`. Else the first read takes it.
+
+        The caller has made sure that no DDL is pending, so the catalog need not catch up (rule R9).
+        """
+        coordinator = self.coordinator
+        allocated = None if self.as_of else coordinator.oracle.try_next() or coordinator.try_snapshot()
+        if allocated and allocated >= least:
+            coordinator.membership.check()
+            coordinator.snapshots.pin(allocated)
+            self.snapshot, self.has_read = allocated, True
 
     async def read_at(self, timestamp: Timestamp) -> None:
         """Adopt another transaction's snapshot before the first read. Raises 72000 if its versions may be gone."""

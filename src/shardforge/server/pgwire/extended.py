@@ -73,7 +73,7 @@ class Template:
     ) -> None:
         """`prepared` is what the `named` statement has become where something has changed since it was prepared."""
         self._names = session.names()
-        self._version = session.settings.version
+        self._version = session.settings.meaning_version
         is_fresh = prepared is not None and prepared.has_plan and session.is_fresh(prepared)  # planning may yield
         self._fresh = prepared.dependencies if prepared is not None and is_fresh else None
         self.portal = form.portal
@@ -90,7 +90,7 @@ class Template:
         """Whether the statement would be bound so again. Its Execute then need not check the plan once more."""
         self._names.held = self._fresh
         return (
-            self._version == session.settings.version
+            self._version == session.settings.meaning_version
             and self._names is session.names()
             and self.named is not None
             and session.prepared.get(self.statement) is self.named
@@ -328,7 +328,7 @@ class Extended:
     def _shape(self, portal: Portal, columns: Sequence[OutputColumn]) -> Shape:
         """How the portal's rows travel, by the settings of this moment."""
         shape = portal.shape
-        if shape is None or shape.version != self.session.settings.version:
+        if shape is None or shape.version != self.session.settings.meaning_version:
             shape = portal.shape = self.output.shape(columns, portal.formats)
         return shape
 
@@ -350,8 +350,8 @@ class Extended:
             output.suspend(rows_max)
         else:
             output.complete(outcome.tag)
-        if prepared.executable is None and not self.session.in_block:
-            self.portals.clear()  # it was a COMMIT, and that is parked only where no cursor is open
+        if prepared.kind == "transactionstmt" and not self.session.in_block:
+            self.portals.clear()  # the end of a block has a fast path only where no cursor is open
         return True
 
     def _try_add(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
@@ -477,9 +477,9 @@ class Extended:
     # ---- the end of a transaction --------------------------------------------------------------------
 
     def try_end_transaction(self) -> bool:
-        """Do the work of a Sync if it needs no waiting. Return False if it has to commit, or to close a cursor."""
+        """Do the work of a Sync if it needs no waiting. Return False if a commit has to wait, or a cursor is open."""
         session = self.session
-        if session.has_implicit_transaction:
+        if not session.try_finish_implicit():
             return False
         if session.in_block:
             return True

@@ -59,8 +59,8 @@ class Shapes:
 
     def of(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> Shape:
         """The shape of rows of `columns`."""
-        if self.settings.version != self._version:
-            self._version = self.settings.version
+        if self.settings.meaning_version != self._version:
+            self._version = self.settings.meaning_version
             self._encoders.clear()
             self._shapes.clear()
         key = (id(columns), formats)

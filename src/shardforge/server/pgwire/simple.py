@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,7 @@ from shardforge.server.pgwire.extended import Extended
 from shardforge.server.pgwire.streaming import stream
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse.backslashes import with_escapes
+from shardforge.sql.parse.constants import is_empty
 from shardforge.sql.replication import commands as replication
 from shardforge.sql.session.commands.explain import is_generic_explain
 from shardforge.sql.session.commands.prepared_sql import fetches_binary
@@ -88,12 +90,20 @@ class Simple:
 
     def _try_run(self, text: str) -> bool:
         known = self._known = self._session.cached(text)
-        if known is None or known.parameter_types:
-            return False
+        if known is None:
+            return is_empty(text) and self._try_answer_empty()
         conversation = self._conversation
         conversation.kind, conversation.began = known.kind, perf_counter()
+        if known.parameter_types:
+            return False
         outcome = conversation.unless_parked(self._session.try_run(known, (), is_last=True))
         return outcome is not None and self.try_go_on(outcome)
+
+    def _try_answer_empty(self) -> bool:
+        """Answer a text without a statement. Pools send one to test a connection, each time they hand it out."""
+        self._output.add(backend.EMPTY_QUERY)
+        self._stage = _Stage.COMMIT
+        return self._try_end()
 
     def try_go_on(self, outcome: Outcome) -> bool:
         """As `try_answer`, once the statement or its commit has an outcome."""
@@ -102,7 +112,10 @@ class Simple:
             self._answer_with(outcome)
             known, self._known, self._unsent, self._stage = self._known, None, None, _Stage.COMMIT
             self._conversation.log_done(known)
-        if self._session.has_implicit_transaction:
+        return self._try_end()
+
+    def _try_end(self) -> bool:
+        if not self._session.try_finish_implicit():
             self._conversation.parked = self._session.park_commit()
             return False
         self._conversation.ready()
@@ -133,9 +146,12 @@ class Simple:
             self._conversation.log_done(known)
         elif known is not None and outcome is not None:
             await yielding.preemptible(self._send(known, outcome))
+        elif known is not None:
+            await yielding.preemptible(self._statement(known, declined=parked is None))
         elif stage is not _Stage.COMMIT:
-            await yielding.preemptible(self._script(text, known, waited=parked is not None))
-        await self._session.finish_implicit()
+            await yielding.preemptible(self._script(text))
+        if not self._session.try_finish_implicit():
+            await self._session.finish_implicit()
 
     async def _replication_command(self, text: str) -> None:
         found = await yielding.preemptible(replication.run(self._session, text))
@@ -145,23 +161,27 @@ class Simple:
             self._conversation.timer.stop()  # a stream is no statement
             await stream(self._connection, self._output, found)
 
-    async def _script(self, text: str, known: Prepared | None, *, waited: bool) -> None:
-        """Run the statements of a text. `waited`: the only one was parked in vain, and that time counts."""
-        session, conversation = self._session, self._conversation
+    async def _script(self, text: str) -> None:
+        """Run the statements of a text that `try_answer` has not found in the plan cache."""
+        conversation = self._conversation
         empty = True
-        async for prepared in statements(session, text, known):
+        async for prepared in statements(self._session, text):
             if not empty:
                 conversation.statements += 1
             empty = False
-            if self._connection.cancelled:
-                raise asyncio.CancelledError  # it came amid a commit, which ended first
-            if not waited:
-                conversation.kind, conversation.began = prepared.kind, perf_counter()
-            if prepared.parameter_types and not is_generic_explain(prepared):
-                raise QueryError("there is no parameter $1", "42P02")
-            await self._send(prepared, await run_undescribed(session.run, prepared, ()))
+            conversation.kind, conversation.began = prepared.kind, perf_counter()
+            await self._statement(prepared, declined=False)
         if empty:
             self._output.add(backend.EMPTY_QUERY)
+
+    async def _statement(self, prepared: Prepared, *, declined: bool) -> None:
+        """Run one statement, and send its outcome. `declined`: its fast path was tried just now."""
+        if self._connection.cancelled:
+            raise asyncio.CancelledError  # it came amid a commit, which ended first
+        if prepared.parameter_types and not is_generic_explain(prepared):
+            raise QueryError("there is no parameter $1", "42P02")
+        run = partial(self._session.run, declined=declined)
+        await self._send(prepared, await run_undescribed(run, prepared, ()))
 
     async def _send(self, prepared: Prepared, outcome: Outcome) -> None:
         session, conversation = self._session, self._conversation

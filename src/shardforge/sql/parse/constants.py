@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 INT4, INT8, NUMERIC, STRING = "\0i", "\0l", "\0n", "\0s"
@@ -46,12 +47,16 @@ _STRING = rf"""
     (?!(?>(?:{_SPACE}|--[^\n\r]*+)*)')
 """
 _tokens = re.compile(rf"({_BETWEEN})(?:({_NUMBER})|({_STRING})|;?{_SPACE}*\Z|([\s\S]+))", re.VERBOSE)
+_between = re.compile(_BETWEEN, re.VERBOSE)
+_HEAD_MIN: Final = 100
+_HEAD_MAX: Final = 8192
 _minus = re.compile(rf"-{_SPACE}*\Z")
 _BLANKS: Final = " \t\n\r\f\v"
 _COMMENT_MAX: Final = 2000
 _first_comments = re.compile(rf"(?:(?:--[^\n\r\0]*+[\n\r]|/\*(?:[^*/\0]++|\*(?!/)|/(?!\*))*\*/){_SPACE}*+)+")
 _last_comment = re.compile(r"/\*(?:[^*\n\r\0-]++|-(?!-))*\*/")
 """With a line break or `--` in it, such an end could begin in a string or another comment, and hold SQL."""
+_nothing = re.compile(rf"(?:{_SPACE}|;|--[^\n\r\0]*+|/\*[^*/\0]*+\*/)*")
 
 Value = int | str
 
@@ -76,6 +81,11 @@ def trimmed(text: str) -> str:
     return text.rstrip(_BLANKS)
 
 
+def is_empty(text: str) -> bool:
+    """Whether a short text plainly has no statement. The parser may find that others have none either."""
+    return len(text) <= _COMMENT_MAX and _nothing.fullmatch(text) is not None
+
+
 def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
     """A template and the literals' values: integers, the text of other numbers, strings unquoted.
 
@@ -83,9 +93,10 @@ def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
     """
     if len(text) > TEXT_SIZE_MAX:
         return None
-    parts: list[str] = []
+    head = _plain_head(text)
+    parts: list[str] = [head]
     values: list[Value] = []
-    for between, number, string, other in _tokens.findall(text):
+    for between, number, string, other in _tokens.findall(text, len(head)):
         parts.append(between)
         if number:
             if len(number) <= 9 and number.isdecimal():
@@ -106,6 +117,23 @@ def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
     if not values or len(values) > LITERALS_MAX:
         return None
     return "".join(parts), tuple(values)
+
+
+def _plain_head(text: str) -> str:
+    """The text before its first WHERE, if that is long, has no literal, and ends between two tokens. Else nothing.
+
+    An ORM names every column of its tables there. So most of its text is the same each time, and is read only once.
+    """
+    end = text.find("WHERE ")
+    if not _HEAD_MIN <= end <= _HEAD_MAX or text[end - 1] not in _BLANKS:
+        return ""
+    head = text[:end]
+    return head if _is_plain(head) else ""
+
+
+@lru_cache(maxsize=512)
+def _is_plain(head: str) -> bool:
+    return "--" not in head and _between.fullmatch(head) is not None  # such a comment may go on behind the head
 
 
 def _number(number: str) -> tuple[str, Value] | None:

@@ -29,6 +29,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
+from shardforge.sql.parse.constants import is_empty
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.ddl.context import SessionDdl
@@ -86,7 +87,7 @@ class Session(TransactionControl):
     def prepare(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
         """Make the single statement of a text ready to run, through the plan cache. An empty text gives None."""
         cached = self.cached(text, declared_types)
-        if cached is not None:
+        if cached is not None or is_empty(text):
             return cached
         if len(text) > COMMAND_TEXT_MAX:
             takes_long()  # it will have to be planned anyway, and a declined attempt would parse it twice

@@ -138,7 +138,7 @@ class SessionState(Process):
     def names(self) -> Names:
         """The present scope of names; the same object as long as the scope is the same."""
         catalog, known = self.catalog, self._known_names
-        if known is None or known.catalog is not catalog or known.settings_version != self.settings.version:
+        if known is None or known.catalog is not catalog or known.settings_version != self.settings.meaning_version:
             self.settings.report_version(catalog.database.postgresql_version)
             is_past = self.stale is not None and self.stale.schema is not None
             self.settings.follow_roles(self.instance.catalog.of_roles() if is_past else catalog)

@@ -3,8 +3,9 @@
 The session calls `dispatch.run`, which finds the function for a parse node in one table. COPY and the statements on
 subscriptions are found in `Instance.features`, and all others go to `sql.ddl`. To add a command, add it to the table.
 
-    dispatch          the table, and the short commands: BEGIN, COMMIT, SET, SHOW, DISCARD, LISTEN and NOTIFY
+    dispatch          the table, and the short commands: SHOW, DISCARD, LISTEN and NOTIFY
     alter_system      ALTER SYSTEM
+    blocks            BEGIN, COMMIT, ROLLBACK and savepoints
     call              DO and CALL
     concurrently      DDL that needs several transactions
     explain           EXPLAIN
@@ -14,6 +15,7 @@ subscriptions are found in `Instance.features`, and all others go to `sql.ddl`. 
     revalidation      the one UPDATE that `pg_constraint` accepts
     rules             a statement that rules have replaced with others
     set_constraints   SET CONSTRAINTS
+    set_parameter     SET and RESET
     shard_view        SHOW SHARDS
 
 Invariant: a command runs other statements only through its session, so they get the same locks and checks of rights.

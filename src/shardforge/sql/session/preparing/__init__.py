@@ -1,6 +1,7 @@
 """This package turns a parsed statement into a `Prepared` one, through the `plan_cache` where it can.
 
     lookup            finds a plan in the cache, by the statement's text or by its template
+    named_commands    finds a command on a savepoint or a cursor, whatever the name is
     shared_plans      makes a plan that is missing, and stores it
     statements        binds and plans one statement
     rules             rewrites a statement on a relation that has rules

@@ -12,11 +12,13 @@ from shardforge.sql.parse.literal_rows import is_long_change, marked
 from shardforge.sql.parse.statements import LONG_TEXT, Statement
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.preparing import values_plans
+from shardforge.sql.session.preparing import named_commands, values_plans
 from shardforge.sql.session.state import SessionState
 
 _CURSOR_NAME: Final = re.compile(r'\Adeclare\s+(?:"[^"]*"|\w+)(?=\s)', re.IGNORECASE | re.ASCII)
 """Drivers give each cursor a new name."""
+_COMMANDS: Final = frozenset({"transactionstmt", "variablesetstmt", "discardstmt", "unlistenstmt", "closeportalstmt"})
+"""The kinds of commands that are cached. Drivers and pools send them often, and nothing in them is bound."""
 
 
 class Request:
@@ -77,14 +79,28 @@ def find(session: SessionState, request: Request) -> Prepared | None:
 
 
 def _find(session: SessionState, request: Request) -> Prepared | None:
-    cache, text = session.instance.plans, request.text
-    if len(text) <= COMMAND_TEXT_MAX:
-        command = cache.commands.get((text, request.types, session.database))
+    if len(request.text) <= COMMAND_TEXT_MAX:
+        command = _find_command(session, request)
         if command is not None:
             return command
     names = session.names()
     found = None if names.shared is None else _find_in(session, request, names.shared.scope)
     return found or _find_in(session, request, names.scope)
+
+
+def _find_command(session: SessionState, request: Request) -> Prepared | None:
+    command = session.instance.plans.commands.get((request.text, request.types, session.database))
+    if command is None and not request.types:
+        command = named_commands.find(session, request.text)
+        if command is not None:
+            keep_command(session, request, command)  # some drivers do use a name again
+    return command
+
+
+def keep_command(session: SessionState, request: Request, prepared: Prepared) -> None:
+    """Keep a short statement without a plan under its text, unless its meaning depends on the session."""
+    if prepared.kind in _COMMANDS:
+        session.instance.plans.commands.put((request.text, request.types, session.database), prepared)
 
 
 def _find_in(session: SessionState, request: Request, scope: object) -> Prepared | None:

@@ -27,12 +27,9 @@ class _Script(list[Statement]):
         free_later(self, TREE_WEIGHT)
 
 
-async def statements(session: SessionState, text: str, cached: Prepared | None = None) -> AsyncIterator[Prepared]:
-    """Yield the statements of a script, each prepared just before it runs.
-
-    The caller passes `cached` if it has already found the whole text in the plan cache.
-    """
-    single = cached or find(session, Request(text, ()))
+async def statements(session: SessionState, text: str) -> AsyncIterator[Prepared]:
+    """Yield the statements of a script, each prepared just before it runs."""
+    single = find(session, Request(text, ()))
     if single is not None:
         yield single
         return

@@ -19,8 +19,8 @@ from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.preparing import parameterize, values_plans
-from shardforge.sql.session.preparing.lookup import Request, find
+from shardforge.sql.session.preparing import named_commands, parameterize, values_plans
+from shardforge.sql.session.preparing.lookup import Request, find, keep_command
 from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.statements import carried_query, is_planned, prepare_statement
 from shardforge.sql.session.settings.names import Names
@@ -30,8 +30,6 @@ T = TypeVar("T")
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 """The SQLSTATEs for a schema, column, object, function or table that does not exist."""
-_COMMANDS: Final = frozenset({"transactionstmt", "variablesetstmt", "discardstmt", "unlistenstmt", "closeportalstmt"})
-"""The kinds of commands that are cached. Drivers and pools send them often, and nothing in them is bound."""
 
 
 def prepare_sent(session: SessionState, request: Request, statement: Statement) -> Prepared:
@@ -92,8 +90,10 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
     cache, text = session.instance.plans, request.text
     if not cache.size_max or len(text) > SHARED_TEXT_MAX or not is_planned(statement.node):
         prepared = session.runner.prepare_parsed(statement, request.types)
-        if prepared.kind in _COMMANDS and len(text) <= COMMAND_TEXT_MAX:
-            cache.commands.put((text, request.types, session.database), prepared)
+        if len(text) <= COMMAND_TEXT_MAX:
+            keep_command(session, request, prepared)
+            if not request.types:
+                named_commands.keep(session, text, prepared)
         return prepared
     names = session.names()
     if request.lifts and statement.marked:

@@ -27,7 +27,7 @@ class Names:
     ) -> None:
         self.catalog = catalog
         self.version: int = catalog.version
-        self.settings_version = settings.version
+        self.settings_version = settings.meaning_version
         self.scope: tuple[object, ...] = (catalog.database.id, path, settings.binding)
         """All that the meaning of a text depends on, except the objects in the catalog."""
         self.held: object = None

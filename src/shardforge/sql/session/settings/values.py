@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -16,11 +16,13 @@ from shardforge.sql.catalog.roles import READ_ALL_SETTINGS
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, versions_in
 from shardforge.sql.routines.host import TRANSACTION_MODES
+from shardforge.sql.session.settings import ignored_parameters
 from shardforge.sql.session.settings.parameter_types import without_unit
 from shardforge.sql.session.settings.parameters import (
     CONSTANTS,
     GUARDED,
     PARAMETERS,
+    RESERVED_PREFIX,
     check_changeable,
     check_custom_name,
     check_stored,
@@ -54,6 +56,14 @@ _BINDING = (
     *("row_security", "xmloption", "shardforge.planner_off"),
 )
 _binding_of = itemgetter(*_BINDING)
+_LEVELS: Final = {level.value: level for level in Isolation} | {"read uncommitted": Isolation.READ_COMMITTED}
+_MODE_DEFAULTS: Final = {mode: f"default_{mode}" for mode in TRANSACTION_MODES}
+_TIMEOUTS: Final = frozenset(
+    {"statement_timeout", "lock_timeout", "transaction_timeout"}
+    | {"idle_in_transaction_session_timeout", "idle_session_timeout"}
+)
+_ONLY_KEPT: Final = frozenset({*_MODE_DEFAULTS.values(), "application_name", *ignored_parameters.DEFAULTS})
+"""No attribute of `Settings` follows these, and no name, plan or format depends on them."""
 
 
 class Settings:
@@ -82,8 +92,14 @@ class Settings:
         self.definer: Role | None = None
         """The owner of the SECURITY DEFINER function, or materialized view, that runs."""
         self.version = 0
-        self._defaults_version = -1
         """Grows with every change."""
+        self.meaning_version = 0
+        """Grows with every change that may alter what a text means, or how a value is read and written.
+
+        Applications set modes, timeouts and parameters of their own in each transaction. Those leave it as it is, so
+        the session keeps its scope of names, its encoders and its bound statements.
+        """
+        self._defaults_version = -1
         self.postgresql_version: int = DEFAULT_VERSION
         self.restricted = False
         """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
@@ -103,26 +119,55 @@ class Settings:
         """The session's CatalogFunctions as of now: names of objects and labels of enums are read and written by it."""
         return None if self.catalog_now is None else self.catalog_now()
 
-    def _refresh(self) -> None:
-        current = self._current
+    def _refresh_after(self, names: list[str]) -> None:
+        """Bring those attributes in step that may follow the values of these names."""
         self.version += 1
+        for name in names:
+            if name in _MODE_DEFAULTS:
+                self._refresh_modes()
+            elif name in _TIMEOUTS:
+                self._refresh_timeouts()
+            elif not _is_only_kept(name):
+                self._refresh()
+                return
+
+    def _refresh_modes(self) -> None:
+        current = self._current
         self.isolation = current["transaction_isolation"]
-        self.isolation_level = Isolation("read committed" if self.isolation == "read uncommitted" else self.isolation)
+        self.isolation_level = _LEVELS[self.isolation]
         """The isolation of the transaction that begins now."""
         self.as_of = current["shardforge.as_of_system_time"]
         self.sees_newest = self.isolation == "read committed" and not self.as_of
         """Whether a statement alone in its transaction may read what is newest, without a snapshot."""
-        self.commit_key = current[COMMIT_KEY]
         self.modes = (self.isolation, self.as_of)
         """The settings that a transaction keeps from its first query on."""
         self.reads_only = bool(self.as_of) or current["transaction_read_only"] == "on"
+
+    def _refresh_timeouts(self) -> None:
+        current = self._current
+        self.statement_timeout_ms = milliseconds(current["statement_timeout"])
+        self.lock_timeout_ms = milliseconds(current["lock_timeout"])
+        self.idle_in_transaction_timeout_ms = milliseconds(current["idle_in_transaction_session_timeout"])
+        self.idle_timeout_ms = milliseconds(current["idle_session_timeout"])
+        limit = milliseconds(current["transaction_timeout"])
+        if limit != self.transaction_timeout_ms:
+            self.transaction_timeout_ms = limit
+            if self.on_transaction_timeout is not None:
+                self.on_transaction_timeout()
+
+    def _refresh(self) -> None:
+        current = self._current
+        self.version += 1
+        self.meaning_version += 1
+        self._refresh_modes()
+        self._refresh_timeouts()
+        self.commit_key = current[COMMIT_KEY]
         self.timezone = current["timezone"]
         self.datestyle = current["datestyle"]
         self.intervalstyle = current["intervalstyle"]
         self.bytea_output = current["bytea_output"]
         self.client_encoding = current["client_encoding"]
         self.extra_float_digits = int(current["extra_float_digits"])
-        self.statement_timeout_ms = milliseconds(current["statement_timeout"])
         slow = current["log_min_duration_statement"]
         self.slow_seconds = math.inf if slow == "-1" else milliseconds(slow) / 1000
         self.logs_statements = current["log_statement"] != "none"
@@ -132,14 +177,6 @@ class Settings:
         self.fast_paths = current["shardforge.fast_paths_off"] == "off"
         self.columnar = current["shardforge.columnar"] == "on"
         self.skip_damaged = current["shardforge.skip_damaged"] == "on"
-        self.lock_timeout_ms = milliseconds(current["lock_timeout"])
-        self.idle_in_transaction_timeout_ms = milliseconds(current["idle_in_transaction_session_timeout"])
-        self.idle_timeout_ms = milliseconds(current["idle_session_timeout"])
-        limit = milliseconds(current["transaction_timeout"])
-        if limit != self.transaction_timeout_ms:
-            self.transaction_timeout_ms = limit
-            if self.on_transaction_timeout is not None:
-                self.on_transaction_timeout()
         self.replica = current["session_replication_role"] == "replica"
         """Whether triggers and foreign keys are those of a replica: most do nothing there."""
         self.search_path = current["search_path"]
@@ -186,10 +223,6 @@ class Settings:
     def values(self) -> dict[str, str]:
         """The current value of every parameter."""
         return dict(self._current)
-
-    def pending(self) -> dict[str, tuple[str | None, str | None]]:
-        """The transaction's settings: by name, the value after a rollback and the value after a commit."""
-        return {name: (before, self._session.get(name)) for name, _, before in reversed(self._undo)}
 
     def resume(self, values: Mapping[str, str]) -> None:
         """Go on with what a session had at a leader that was lost."""
@@ -345,7 +378,7 @@ class Settings:
         name = _lowered(name)
         self._session[name] = self._current[name] = self._reset[name] = value
         self.changed.add(name)
-        self._refresh()
+        self._refresh_after([name])
 
     def report_version(self, version: int) -> None:
         """Report the version of PostgreSQL whose catalog tables the session's database has now."""
@@ -376,22 +409,29 @@ class Settings:
         """
         if self.version == self._defaults_version:
             return
-        for name in ("isolation", "read_only", "deferrable"):
-            default = "on" if name == "read_only" and reads_only else self.show(f"default_transaction_{name}")
-            if self.show(f"transaction_{name}") != default and f"transaction_{name}" not in self.pending():
-                self.force(f"transaction_{name}", default)
+        current = self._current
+        for mode, source in _MODE_DEFAULTS.items():
+            default = "on" if reads_only and mode == "transaction_read_only" else current[source]
+            if current[mode] != default and all(name != mode for name, _, _ in self._undo):
+                self.force(mode, default)
         self._defaults_version = self.version
 
     def _put(self, name: str, value: str, *, local: bool, refreshed: bool = True) -> None:
         if name not in self._noted:  # a trigger may set it for each of a million rows
             self._noted.add(name)
             self._undo.append((name, self._session.get(name), self._current.get(name)))
-        self._current[name] = value
         if not local:
             self._session[name] = value
+        if self._make_current(name, value) and refreshed:
+            self._refresh_after([name])
+
+    def _make_current(self, name: str, value: str | None) -> bool:
+        """Make a value the current one, and return whether it was another one before."""
+        if self._current.get(name) == value:
+            return False
+        _restore(self._current, name, value)
         self.changed.add(name)
-        if refreshed:
-            self._refresh()
+        return True
 
     def mark(self) -> int:
         """A point to roll back to: a savepoint's, or the transaction's start (0)."""
@@ -401,12 +441,13 @@ class Settings:
     def rollback_to(self, mark: int) -> None:
         """Undo every SET since `mark`."""
         self._noted.clear()
+        altered: list[str] = []
         while len(self._undo) > mark:
             name, session, current = self._undo.pop()
             _restore(self._session, name, session)
-            _restore(self._current, name, current)
-            self.changed.add(name)
-        self._refresh()
+            if self._make_current(name, current):
+                altered.append(name)
+        self._refresh_after(altered)
 
     def end_transaction(self, *, committed: bool) -> None:
         """Keep (or undo) the transaction's SETs; SET LOCAL never outlives it."""
@@ -415,14 +456,15 @@ class Settings:
         if not committed:
             self.rollback_to(0)
             return
-        for name, _, _ in self._undo:
-            session = self._session.get(name)
-            if self._current.get(name) != session:
-                _restore(self._current, name, session)
-                self.changed.add(name)
+        altered = [name for name, _, _ in self._undo if self._make_current(name, self._session.get(name))]
         self._undo.clear()
         self._noted.clear()
-        self._refresh()
+        self._refresh_after(altered)
+
+
+def _is_only_kept(name: str) -> bool:
+    """Whether the name is one of `_ONLY_KEPT`, or an application's own."""
+    return name in _ONLY_KEPT or ("." in name and name not in PARAMETERS and not name.startswith(RESERVED_PREFIX))
 
 
 def _lowered(name: str) -> str:

@@ -2,7 +2,8 @@
 
 A statement is admitted when the user may run it, its tables are locked, and its plan was made of the definitions that
 go with its snapshot. The ordinary way waits for that (`admit`). A fast path declines if it would have to wait
-(`try_admit`). It has no snapshot, so it must ask again whenever it has waited for a leader (`is_still_admitted`).
+(`try_admit`). At READ COMMITTED it has no snapshot, so it must ask again whenever it has waited for a leader
+(`is_still_admitted`).
 
 The plan comes first, because it names the tables to lock, and the snapshot has to be newer than those locks. Allocating
 the snapshot brings this process's catalog up to it (`Transaction.definitions`). If that changes anything, the statement
@@ -47,7 +48,16 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     if not session.holds(prepared.dependencies, names):
         return None
     session.check_privileges(prepared, names)
+    if transaction is not None and _begins_lasting_snapshot(session, prepared, transaction):
+        transaction.try_snapshot(catalog.changed)
     return session.statement_context(names)
+
+
+def _begins_lasting_snapshot(session: SessionState, prepared: Prepared, transaction: Transaction) -> bool:
+    """Whether the statement is the first one to read or write in a transaction above READ COMMITTED."""
+    if transaction.isolation is Isolation.READ_COMMITTED or transaction.snapshot or session.stale is not None:
+        return False
+    return _needs_snapshot(prepared, transaction)
 
 
 def is_still_admitted(session: SessionState) -> bool:

@@ -60,6 +60,40 @@ class TransactionControl(SessionState):
             return None
         return ParkedCommit(self, transaction) if self.settings.fast_paths else None
 
+    def try_end(self, *, committed: bool) -> bool:
+        """Commit or roll back at once, if no leader and no other process knows of the transaction.
+
+        Return False if there is more to do. Nothing has changed then, and the caller awaits `commit` or `rollback`.
+        """
+        transaction = self._transaction
+        if self.status == "E" or not self.settings.fast_paths or self._has_more_to_end():
+            return False
+        if transaction is not None and not transaction.is_private:
+            return False
+        if committed and not self.commits_plainly:
+            return False
+        run_to_end(self._end_private, committed)
+        return True
+
+    def _has_more_to_end(self) -> bool:
+        """Whether the end of the transaction closes a cursor, or has to be told to other sessions or processes."""
+        if self.cursors or self.overlay is not None or self.advisory.transactional:
+            return True
+        channels = self.channels
+        return channels.changed or bool(channels.deliveries) or self.lock_owner.shared or self._has_to_give_back()
+
+    def _end_private(self, committed: bool) -> None:
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            self.coordinator.forget(transaction)
+            if committed:
+                self.has_lasting_effects = True
+                self.instance.telemetry.committed(self.counts)
+            else:
+                self.instance.telemetry.rolled_back(self.counts)
+        self._reset(committed=committed)
+        self.advisory.journal.clear()
+
     def try_conclude(self) -> bool:
         """End the transaction after its parked commit has succeeded.
 
@@ -186,6 +220,10 @@ class TransactionControl(SessionState):
             self.instance.catalog.locks.release_all(self.lock_owner)
         if self.large_objects.opened:
             self.large_objects.close_since(frozenset())
+
+    def try_finish_implicit(self) -> bool:
+        """Do `finish_implicit` if that needs no waiting. Return False if the implicit transaction is still open."""
+        return not self.has_implicit_transaction or self.try_end(committed=True)
 
     async def finish_implicit(self) -> None:
         """Commit the implicit transaction, if there is one. A block stays open."""

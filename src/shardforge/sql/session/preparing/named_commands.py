@@ -1,0 +1,48 @@
+"""Commands that end with the name of a savepoint or a cursor share one parse tree, whatever the name is.
+
+    RELEASE SAVEPOINT "s14_x7"  ->  RELEASE SAVEPOINT ...,  s14_x7
+
+Django and asyncpg never use such a name twice, so the text alone would never be found in the cache.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.sql.parse import Statement
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.state import SessionState
+
+_NAMED: Final = re.compile(
+    r"""
+    ( (?: (?:release\ | rollback\ to\ )? savepoint | release | rollback\ to
+        | close | fetch\ (?:forward\ )? (?:[0-9]+|all) \ from ) \  )
+    (?: "([\w-]{1,63})" | (?=[a-z_]+[0-9]) (\w{1,63}) ) ;?
+    """,
+    re.VERBOSE | re.IGNORECASE | re.ASCII,
+)
+"""A name without quotes must have a digit, because no keyword has one. A longer name would be cut, with a notice."""
+_NAME_FIELDS: Final = {"TransactionStmt": "savepoint_name", "ClosePortalStmt": "portalname", "FetchStmt": "portalname"}
+
+
+def keep(session: SessionState, text: str, prepared: Prepared) -> None:
+    """If a command has one of these forms, keep it for those with other names."""
+    found = _NAMED.fullmatch(text)
+    if found is not None:
+        session.instance.plans.commands.put((found[1], session.database), prepared)
+
+
+def find(session: SessionState, text: str) -> Prepared | None:
+    """Return the command of this text, if one that differs only in its name was kept."""
+    found = _NAMED.fullmatch(text)
+    if found is None:
+        return None
+    known = session.instance.plans.commands.get((found[1], session.database))
+    if known is None:
+        return None
+    name: str = found[2] or found[3].lower()
+    ((kind, fields),) = known.node.items()
+    cursor = session.cursors.get(name) if kind == "FetchStmt" else None
+    statement = Statement({kind: {**fields, _NAME_FIELDS[kind]: name}}, text.removesuffix(";"))
+    return Prepared(statement, known.kind, (), None if cursor is None else cursor.columns, None, known.dependencies)
