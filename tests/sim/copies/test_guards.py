@@ -17,6 +17,7 @@ from shardforge.shard.copies.pending_keys import KEYS_MAX, PendingKeys
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.sharing import loans
+from shardforge.shard.sharing.read_indexes import READ_INDEX, ReadIndexes
 from shardforge.shard.sharing.rounds import Rounds
 from shardforge.shard.sharing.snapshots import SNAPSHOT as PASSED_ON
 from shardforge.sim.network import RAFT
@@ -171,6 +172,22 @@ async def a_reader_comes_while_its_machine_asks(s: Stage) -> None:
     assert await total == 1
 
 
+async def the_owner_answers_with_a_later_read_index(s: Stage) -> None:
+    """A query without a snapshot scans just above the last timestamp that its process has heard of."""
+    await s.cluster.lead(1, 3)
+    reader, company = await s.warm_reader(5), await s.warm_reader(2)
+    await s.writer.run(ADD)
+    held = s.cluster.hold(READ_INDEX)
+    first = reader.start(SCAN)
+    await held.caught()
+    await s.writer.run(ADD)
+    await company.run(SCAN)
+    held.release()
+    await first
+    await s.writer.run(ADD)
+    assert await reader.value(SCAN) == 3
+
+
 # ---- what notes cannot tell ----------------------------------------------------------------------
 
 
@@ -283,6 +300,10 @@ GUARDS = {
     "nobody joins a question that has left": (
         a_reader_comes_while_its_machine_asks,
         partial(mutated, Rounds.join, "self._next.append", "(self._under_way or [self._next])[-1].append"),
+    ),
+    "no copy is proven beyond what its process has heard": (
+        the_owner_answers_with_a_later_read_index,
+        partial(mutated, ReadIndexes._round, "self._oracle.hear(offer.timestamp)", "pass"),
     ),
     "a loan ends before a split": (
         the_shard_is_split_under_a_snapshot,

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
+import weakref
 from collections import Counter
 
 import pytest
 
+from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot
 from shardforge.shard.calls.messages import Allocate, ReadKeys, RunQuery, ScanSpans
+from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.shard.locks.pending import PendingCommit
+from shardforge.shard.replica.machine import WRITE_BYTES
 from shardforge.shard.sharing.loans import LOAN_SECONDS
 from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PERIOD_LOOKS
 from shardforge.sim.run import simulate
@@ -116,6 +122,54 @@ def test_a_mirror_and_its_loan_end_when_nobody_reads() -> None:
         await asyncio.sleep((IDLE_PERIODS_MAX + 1) * PERIOD_SECONDS + LOAN_SECONDS + 2)
         assert (owner.metrics()["replicas_lent"], reader.metrics()["mirrors"]) == (0, 0)
         assert not s.cluster[1].host.find(1).machine.engine.is_showing
+
+    play(scene, machines=1)
+
+
+def test_nobody_keeps_the_files_of_a_closed_mirror() -> None:
+    async def scene(s: Stage) -> None:
+        await s.cluster.lead(1, 3)
+        await s.warm_reader(5)
+        engine = weakref.ref(s.copy_at(5).engine)
+        s.copy_at(5).give_up()
+        await until(lambda: s.copy_at(5) is None)
+        gc.collect()
+        assert engine() is None
+
+    play(scene)
+
+
+@pytest.mark.parametrize("node", [2, 5])
+def test_a_commit_that_has_ended_hides_nothing_though_no_other_follows(node: int) -> None:
+    async def scene(s: Stage) -> None:
+        await s.cluster.lead(1, 3)
+        reader = await s.warm_reader(node)
+        await asyncio.sleep(1)  # the cluster's own work after its start has taken its timestamps
+        await s.writer.run(ADD)
+        leader, stuck = s.cluster[3].services.leaders.led[1], PendingCommit(TxnId(1), Timestamp(1), [])
+        stuck.spans = KeySpans()
+        leader.pending.open(stuck)
+        await reader.run(SCAN)
+        leader.pending.close(stuck)
+        for _ in range(6):
+            await reader.run(SCAN)
+            await asyncio.sleep(0.11)
+        counts = count_reading_calls(s)
+        await reader.run(SCAN)
+        assert counts == {("AskSnapshot", node): 1}
+
+    play(scene)
+
+
+def test_writes_without_values_count_towards_a_catch_up() -> None:
+    async def scene(s: Stage) -> None:
+        await s.writer.run("INSERT INTO t SELECT generate_series(4, 20)")
+        await s.warm_reader(2)
+        mirror = s.copy_at(2)
+        mirror.catch_up()
+        await s.writer.run("DELETE FROM t")
+        mirror.read_notes()
+        assert mirror.behind_bytes >= 20 * WRITE_BYTES
 
     play(scene, machines=1)
 

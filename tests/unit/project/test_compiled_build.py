@@ -78,6 +78,12 @@ def test_what_mypyc_refuses_stays_out_of_compiled_modules() -> None:
         assert not yields, f"{place}: an asynchronous generator belongs into an interpreted module"
 
 
+def test_compiled_modules_define_no_message() -> None:
+    """mypyc drops the arguments of the fields' types. So msgspec would decode lists where tuples are expected."""
+    for place, kind in nodes()[ast.ClassDef]:
+        assert "msgspec.Struct" not in map(ast.unparse, kind.bases), place
+
+
 def test_compiled_modules_search_no_tuple_that_is_unpacked_there() -> None:
     """mypyc crashes on `x in (a, *b)`."""
     for place, node in nodes()[ast.Compare]:

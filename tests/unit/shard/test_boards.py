@@ -7,8 +7,9 @@ import random
 import pytest
 
 from shardforge.ids import NodeId
+from shardforge.shard.calls.copy_messages import Lent
 from shardforge.shard.copies.boards import BOARDS, WRITING, Board, Page
-from shardforge.shard.copies.mirror import Lent, Mirror
+from shardforge.shard.copies.mirror import Mirror
 from shardforge.shard.state.command import Applied, encode_applied
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine

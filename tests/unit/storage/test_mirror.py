@@ -10,6 +10,7 @@ import pytest
 
 from shardforge.scheduler.sliced import PIECE
 from shardforge.storage.damage import DamageError
+from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.mirror import RocksMirror
@@ -102,6 +103,14 @@ def test_nothing_is_recovered_from_a_log_with_a_gap(engine, tmp_path: Path) -> N
     crashed = RocksEngine(shutil.copytree(engine.path, tmp_path / "crashed"), MEMORY)
     assert pairs(crashed) == {b"a": b"1"}
     crashed.close()
+
+
+def test_the_checks_of_files_do_not_replay_the_log(engine) -> None:
+    """They open the folder once for each file, and would hold the interpreter for as long as the log is."""
+    engine.write([(b"b", b"logged")])
+    view = FileChecks(engine._database, engine.path, lambda error: DamageError(str(error)))._view()
+    assert (view.get(b"a"), view.get(b"b")) == (b"1", None)
+    view.close()
 
 
 def test_a_reader_that_is_killed_while_it_opens_does_the_owner_no_harm(engine) -> None:

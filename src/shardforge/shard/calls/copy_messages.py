@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 
+import msgspec
+
 from shardforge.ids import NodeId, ShardId, Timestamp
 from shardforge.shard.calls.messages import Answer, Call
 
@@ -25,6 +27,17 @@ class ReadIndex(Answer, frozen=True, tag=143):
 
     timestamp: Timestamp
     index: int
+    running: Sequence[Running]
+
+
+class Lent(msgspec.Struct, frozen=True, array_like=True):
+    """An owner's answer: how its replica is opened, and what the notes before `position` add up to."""
+
+    engine: str
+    board: int
+    generation: int
+    position: int
+    applied: int
     running: Sequence[Running]
 
 

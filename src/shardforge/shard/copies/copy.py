@@ -16,6 +16,8 @@ from shardforge.storage.newest_cache import Entry, NewestCache
 
 OFFERS_MAX: Final = 4
 """A follower under load never has the newest read index, so it keeps some older ones."""
+HIDING_NS: Final = 100_000_000
+"""A read index with pending commits is fetched again after readers have had to do without the copy for this long."""
 
 
 class Copy(VersionReader):
@@ -32,6 +34,8 @@ class Copy(VersionReader):
         self._proven = 0
         """The replica has every commit up to this timestamp, except for those of `_pending`."""
         self._pending = PendingKeys(())
+        self._missed_since_ns = 0
+        """When a reader first had to do without the copy under the present read index, or 0."""
         self._offers: list[ReadIndex] = []
         """Later read indexes, the oldest first."""
 
@@ -71,10 +75,22 @@ class Copy(VersionReader):
         if count:
             reached = self.reached = offers[count - 1]
             self._proven, self._pending = reached.timestamp, PendingKeys(reached.running)
+            self._missed_since_ns = 0
             del offers[:count]
 
+    def note_miss(self, now_ns: int) -> None:
+        """Forget a read index whose commits have long hidden keys. They may have ended, though the timestamp stays."""
+        if self._pending.is_empty or not self.needs_read_index:
+            return
+        self._missed_since_ns = self._missed_since_ns or now_ns
+        if now_ns - self._missed_since_ns >= HIDING_NS:
+            self._proven, self.reached, self._missed_since_ns = 0, None, 0
+
     def offer(self, index: ReadIndex) -> None:
-        """Note a read index, if it tells more than the last one. While nobody commits, the timestamp stays."""
+        """Note a read index, if it tells more than the last one. While nobody commits, the timestamp stays.
+
+        The process must have heard of its timestamp. A query without a snapshot scans just above the last one heard.
+        """
         offers = self._offers
         last = offers[-1] if offers else self.reached
         if last is None or (index.timestamp, len(last.running)) > (last.timestamp, len(index.running)):

@@ -13,11 +13,9 @@ from bisect import insort
 from collections.abc import Callable, Sequence
 from typing import Final
 
-import msgspec
-
 from shardforge.ids import INFINITY, NodeId
 from shardforge.ports import Clock
-from shardforge.shard.calls.copy_messages import Running
+from shardforge.shard.calls.copy_messages import Lent
 from shardforge.shard.copies.boards import PREWRITTEN, REMOVED, Board
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.copies.pending_keys import PendingKeys, has_key_in
@@ -35,17 +33,6 @@ BEHIND_KEYS_MAX: Final = 4_000
 """Beyond this, the mirror counts as behind in all keys."""
 BEHIND_BYTES_MAX: Final = 4 << 20
 """Catching up with more would keep the event loop, so the mirror is given up."""
-
-
-class Lent(msgspec.Struct, frozen=True, array_like=True):
-    """An owner's answer: how its replica is opened, and what the notes before `position` add up to."""
-
-    engine: str
-    board: int
-    generation: int
-    position: int
-    applied: int
-    running: Sequence[Running]
 
 
 class Mirror(Copy):

@@ -39,6 +39,8 @@ STEP_BYTES = 4 << 20
 """This many bytes are written to the engine at once."""
 RUN_BYTES = 32 * 1024
 """A follower applies small entries together, up to this many bytes."""
+WRITE_BYTES = 64
+"""What a write costs a mirror besides its value. Deletions and most index entries have none."""
 STOPPED_SECONDS = 0.005
 """While the engine slows writes down or stops them, it is asked again at this interval."""
 
@@ -257,7 +259,8 @@ class StateMachine:
         if application.files or application.merged or application.divided is not None:
             self.watcher.end()
         else:
-            self.watcher.writing(index, [version[0] for version in application.versions], _size_of(writes))
+            size = _size_of(writes) + WRITE_BYTES * len(writes)
+            self.watcher.writing(index, [version[0] for version in application.versions], size)
 
     def _end_watch(self) -> None:
         if self.watcher is not None:

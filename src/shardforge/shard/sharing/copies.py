@@ -87,10 +87,13 @@ class Copies:
     def prepare(self, shard: Shard, timestamp: int) -> Later[Done] | None:
         """Begin to open a shard's copy for a timestamp. None means that it is open, or that the leader is quicker."""
         copy = shard.copy
-        if copy is None or not copy.lacks_proof(timestamp):
+        if copy is None:
+            return None
+        copy.note_miss(self._clock.monotonic_ns())
+        if not copy.lacks_proof(timestamp):
             return None
         self._snapshots.follow(shard)
-        return self._indexes.fetch(shard, copy, timestamp)
+        return self._indexes.fetch(shard, timestamp)
 
     def is_better_than_a_call(self, shard: Shard) -> bool:
         """Whether a query that one call would answer should read the shard's copy instead.

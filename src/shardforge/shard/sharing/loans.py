@@ -13,8 +13,8 @@ from shardforge.ids import ShardId, TxnId
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Tasks
+from shardforge.shard.calls.copy_messages import Lent
 from shardforge.shard.copies.boards import PREWRITTEN, REMOVED, WRITING, Board, Page
-from shardforge.shard.copies.mirror import Lent
 from shardforge.shard.copies.pending_keys import running
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders

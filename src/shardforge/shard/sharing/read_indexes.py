@@ -41,10 +41,9 @@ def _lagging() -> ConsensusError:
 
 
 class _Questions:
-    """The questions for one copy."""
+    """The questions for one shard. They do not refer to its copy, because a closed mirror would keep its files."""
 
-    def __init__(self, owner: ReadIndexes, shard: Shard, copy: Copy) -> None:
-        self.copy = copy
+    def __init__(self, owner: ReadIndexes, shard: Shard) -> None:
         self.rounds: Rounds[Done] = Rounds(owner.client.host.peers, partial(owner.begin_round, shard, self))
         self.wanted = 0
         """The newest timestamp that somebody waits for."""
@@ -79,13 +78,12 @@ class ReadIndexes:
         copy = shard.copy = OwnCopy(host.node, replica)
         return copy
 
-    def fetch(self, shard: Shard, copy: Copy, timestamp: int) -> Later[Done] | None:
-        """Return the end of an attempt to open a copy for a timestamp, or None if the last attempts have failed."""
+    def fetch(self, shard: Shard, timestamp: int) -> Later[Done] | None:
+        """Return the end of an attempt to open a shard's copy for a timestamp, or None after a recent failure."""
         questions = self._questions.get(shard)
-        if questions is None or questions.copy is not copy:
-            if questions is None:
-                shard.listeners.append(partial(self._forget, shard))
-            questions = self._questions[shard] = _Questions(self, shard, copy)
+        if questions is None:
+            shard.listeners.append(partial(self._forget, shard))
+            questions = self._questions[shard] = _Questions(self, shard)
         if self._clock.monotonic_ns() < questions.avoided_until_ns:
             return None
         questions.wanted = max(questions.wanted, timestamp)
@@ -96,17 +94,19 @@ class ReadIndexes:
 
     def begin_round(self, shard: Shard, questions: _Questions, reply: Reply[Done]) -> None:
         """Serve all who wait for a copy. If a read index has come with their snapshot, only its entry is awaited."""
-        if not questions.copy.lacks_proof(questions.wanted):
+        copy = shard.copy
+        if copy is None or not copy.lacks_proof(questions.wanted):
             reply(DONE)
             return
-        offer = questions.copy.offer_for(questions.wanted)
+        offer = copy.offer_for(questions.wanted)
         questions.asked = self._oracle.last if offer is None else offer.timestamp
         ended: Later[Done] = Later()
-        ended.settle_by(self._tasks.spawn(self._round(shard, questions, Timestamp(questions.asked), offer)))
+        ended.settle_by(self._tasks.spawn(self._round(shard, copy, questions, Timestamp(questions.asked), offer)))
         ended.then(lambda _: reply(DONE))  # after a failure, the readers' own calls find out what is wrong
 
-    async def _round(self, shard: Shard, questions: _Questions, timestamp: Timestamp, offer: ReadIndex | None) -> Done:
-        copy = questions.copy
+    async def _round(
+        self, shard: Shard, copy: Copy, questions: _Questions, timestamp: Timestamp, offer: ReadIndex | None
+    ) -> Done:
         try:
             if isinstance(copy, OwnCopy):
                 offer = offer or await shard.ask(AskReadIndex(timestamp, copy.owner))
@@ -115,7 +115,9 @@ class ReadIndexes:
             elif offer is None:
                 asked = shard.descriptor.span.start, shard.tenure, timestamp
                 method = READ_INDEX._replace(seconds=OWNER_SECONDS + self.client.distance_seconds(shard.node))
-                copy.offer(await self._calls.to(copy.owner, method, asked))
+                offer = await self._calls.to(copy.owner, method, asked)
+                self._oracle.hear(offer.timestamp)  # the owner's may be later than the one that was asked for
+                copy.offer(offer)
             else:
                 await self._calls.to(copy.owner, APPLIED, (shard.id, offer.index))
         except DatabaseError:
@@ -130,9 +132,12 @@ class ReadIndexes:
         self._oracle.hear(timestamp)
         shard = self.client.router.shard_of(start)
         copy = self.own_copy(shard) if shard.tenure == tenure else None
-        if copy is not None and copy.lacks_proof(timestamp) and (attempt := self.fetch(shard, copy, timestamp)):
+        if copy is None:
+            raise _lagging()
+        copy.note_miss(self._clock.monotonic_ns())
+        if copy.lacks_proof(timestamp) and (attempt := self.fetch(shard, timestamp)):
             await attempt.wait()
-        if copy is None or copy.lacks_proof(timestamp) or copy.reached is None:
+        if copy.lacks_proof(timestamp) or copy.reached is None:
             raise _lagging()
         return copy.reached
 

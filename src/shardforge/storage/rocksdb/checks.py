@@ -42,6 +42,7 @@ class FileChecks:
     def _view(self) -> rocksdict.Rdict:
         options = rocksdict.Options(raw_mode=True)
         options.set_max_open_files(DATA_FILES_MAX)  # it opens only the first few, and those that it reads
+        options.set_wal_dir(str(self._folder.parent))  # or it would replay the log that is written for mirrors
         return rocksdict.Rdict(str(self._folder), options, {"default": options}, rocksdict.AccessType.read_only())
 
     def _check_list(self, _: int) -> tuple[int, bool]:
