@@ -318,6 +318,19 @@ def test_checks_find_a_flipped_byte_in_any_file(tmp_path: Path, pattern: str) ->
     directory.close()
 
 
+def test_checks_of_an_engine_that_is_closed_meanwhile_end_with_an_error_that_the_scrub_knows(tmp_path: Path) -> None:
+    directory, files = opened(tmp_path)
+    engine, log = files.open()
+    checks = engine.checks()
+    next(checks)(1000)
+    engine.close()
+    with pytest.raises(EngineClosedError):
+        next(checks)
+    assert engine.damage is None
+    log.close()
+    directory.close()
+
+
 def test_files_that_are_compacted_during_a_check_are_no_damage(tmp_path: Path) -> None:
     directory, files = opened(tmp_path)
     engine, log = files.open()

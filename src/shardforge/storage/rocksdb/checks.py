@@ -27,16 +27,23 @@ class FileChecks:
     def __iter__(self) -> Iterator[Check]:
         """The list of files, then each file as it is, and then its pairs, whose blocks have checksums."""
         yield self._check_list
-        for file in self._database.live_files():
+        for file in self._live_files():
             yield reading(self._folder / file["name"].lstrip("/"))
             yield self._check_of(file["name"], file["start_key"], file["end_key"])
+
+    def _live_files(self) -> list[dict[str, Any]]:
+        """The checks are slow, so the instance may have been closed since they began. Raises StorageError then."""
+        try:
+            return self._database.live_files()
+        except Exception as error:
+            raise self._failure(error) from error
 
     def is_lost(self, name: str, said: str) -> bool:
         """Whether an error of another instance is about a file that still counts, and not one that is gone for good."""
         if name not in said:
             return False
         gone = not (self._folder / name.lstrip("/")).exists()
-        live = any(file["name"] == name for file in self._database.live_files())
+        live = any(file["name"] == name for file in self._live_files())
         return live and (gone or "No such file" not in said)
 
     def _view(self) -> rocksdict.Rdict:
