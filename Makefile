@@ -145,9 +145,11 @@ bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse, Prefect and Da
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200
 
-chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts, ailments and restarts of real nodes under load; about 30 minutes
+chaos-soak: $(READY) $(RUNS)/.ready  ## random kills, pauses, cuts, ailments and restarts of real nodes and of single processes under load; about 45 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 5 --rounds 100
 	E2E_PROXIES=1 $(RUNS)/bin/python -m tests.e2e.harnesses.chaos --nodes 3 --rounds 10 --only links
+	$(RUNS)/bin/python -m tests.e2e.harnesses.process_chaos --machines 3 --processes 2 --rounds 48
+	$(RUNS)/bin/python -m tests.e2e.harnesses.process_chaos --machines 1 --processes 3 --rounds 24
 
 spread-soak: $(READY) $(RUNS)/.ready  ## two million rows on three nodes, then two join, and nodes are killed while shards move; at most half an hour
 	timeout 1800 $(RUNS)/bin/python -m tests.e2e.harnesses.spread --kills 2

@@ -16,7 +16,7 @@ import pytest
 import shardforge
 from shardforge.cli.cluster import ask_status
 from shardforge.errors import DatabaseError
-from tests.e2e.machines import copies, give, processes, runs
+from tests.e2e.machines import Client, copies, give, home, one_on_each, processes, runs
 from tests.e2e.servers import ServerProcess, free_port
 from tests.e2e.waiting import until
 from tests.peers import Authority
@@ -26,7 +26,6 @@ pytestmark = pytest.mark.e2e
 SECONDS_MAX = 60
 CONNECTIONS_MAX = 9
 METRICS_PORT = "SHARDFORGE_MONITORING_METRICS_PORT"
-Client = psycopg.Connection[tuple[object, ...]]
 
 
 @pytest.fixture
@@ -64,37 +63,6 @@ def alive(machine: ServerProcess) -> list[int]:
         return []
     assert all(node["machine"] == 1 for node in status["nodes"])
     return [node["id"] for node in status["nodes"] if node["alive"]]
-
-
-def home(machine: ServerProcess, client: Client) -> int:
-    """The number of the process that has a client's connection."""
-    own = Path(f"/proc/self/fd/{client.fileno()}").readlink().name
-    port = next(
-        line.split()[1].rpartition(":")[2]
-        for line in Path("/proc/net/tcp").read_text().splitlines()[1:]
-        if f"socket:[{line.split()[9]}]" == own
-    )
-    far = next(
-        line.split()[9]
-        for line in Path("/proc/net/tcp").read_text().splitlines()[1:]
-        if line.split()[2].endswith(f":{port}") and int(line.split()[1].rpartition(":")[2], 16) == machine.port
-    )
-    for number, process in processes(machine).items():
-        for descriptor in Path(f"/proc/{process}/fd").iterdir():
-            with contextlib.suppress(OSError):
-                if descriptor.readlink().name == f"socket:[{far}]":
-                    return number
-    raise AssertionError("nobody has it")
-
-
-def one_on_each(machine: ServerProcess) -> tuple[Client, Client]:
-    """A client on the first process, and one on the second."""
-    clients: dict[int, Client] = {}
-    while len(clients) < 2:
-        client = machine.connect()
-        if clients.setdefault(home(machine, client), client) is not client:
-            client.close()  # the other process is not there yet
-    return clients[1], clients[2]
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ PULSE_ROWS = 12
 """So many rows of a hashed table lie in nearly all shards."""
 PATIENCE_SECONDS = 60.0
 _RANKS = itertools.count(1)
-_BROKEN = (OSError, asyncpg.InterfaceError, asyncpg.InternalClientError, asyncpg.PostgresConnectionError)
+BROKEN = (OSError, asyncpg.InterfaceError, asyncpg.InternalClientError, asyncpg.PostgresConnectionError)
 
 
 class NodeClient:
@@ -49,7 +49,7 @@ class NodeClient:
         try:
             self._connection = self._connection or await self._connect()
             return await self._connection.fetch(text, *params), ""
-        except _BROKEN as error:
+        except BROKEN as error:
             raise NetworkError(repr(error), "08006") from error
         except asyncpg.PostgresError as error:
             raise QueryError(f"{text}: {error}", error.sqlstate) from error

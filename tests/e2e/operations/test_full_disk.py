@@ -8,7 +8,7 @@ import subprocess
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 
 import psycopg
@@ -19,12 +19,18 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node.space import DiskWatch
+from shardforge.shard.replica.machine import StateMachine, WriteWatcher
+from shardforge.storage.files import NoSpaceError
 from shardforge.storage.layout import DataDirectory
+from shardforge.storage.rocksdb.engine import RocksEngine
+from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.harnesses import full_disk as full_disk_harness
 from tests.e2e.harnesses.full_disk import NoDiskError, fill
-from tests.e2e.servers import ServerProcess
+from tests.e2e.machines import figures, one_on_each, processes, runs
+from tests.e2e.servers import ServerProcess, free_port
+from tests.e2e.waiting import until
 from tests.stores import LoneStore, open_store
 
 pytestmark = pytest.mark.e2e
@@ -104,6 +110,49 @@ def test_a_lone_node_reads_and_deletes_on_a_full_disk_and_writes_again_when_ther
             node.kill()
 
 
+@pytest.mark.slow
+def test_a_replica_that_is_lent_bears_a_full_disk_and_is_lent_again_when_there_is_room(tmp_path: Path) -> None:
+    with small_disk(tmp_path / "disk") as disk:
+        port = free_port()
+        machine = ServerProcess(disk, arguments=("--processes", "2", "--metrics-port", str(port)))
+
+        def await_loan(reader: psycopg.Connection[tuple[object, ...]]) -> None:
+            def is_lent() -> bool:
+                for _ in range(20):
+                    reader.execute("SELECT v FROM kept WHERE id = 150")
+                found = figures(port)
+                return bool(found[1]["replicas_lent"] and found[2]["mirrors"])
+
+            until(is_lent)
+
+        try:
+            machine.start()
+            owner, reader = one_on_each(machine)
+            with owner, reader:
+                owner.execute("CREATE TABLE kept (id int PRIMARY KEY, v text)")
+                owner.execute("INSERT INTO kept SELECT generate_series(0, 1999), ''")
+                await_loan(reader)
+                fill(disk)
+                assert owner.execute("DELETE FROM kept WHERE id >= 200").rowcount == 1800
+                there = await_refusal(owner, 200)
+                assert reader.execute("SELECT count(*) FROM kept").fetchone() == (there,)
+                until(lambda: not figures(port)[1]["replicas_lent"])
+                assert reader.execute("DELETE FROM kept WHERE id < 100").rowcount == 100
+                enlarge(disk)
+                await_writes(owner, there)
+                await_loan(reader)
+                write(owner, there + 1)
+                assert reader.execute("SELECT count(*) FROM kept").fetchone() == (there + 2 - 100,)
+            children = processes(machine)
+            machine.kill()
+            until(lambda: not any(map(runs, children.values())))
+            machine.start()
+            with machine.connect() as connection:
+                assert connection.execute("SELECT count(*) FROM kept").fetchone() == (there + 2 - 100,)
+        finally:
+            machine.kill()
+
+
 @asynccontextmanager
 async def store_on(disk: Path) -> AsyncIterator[LoneStore]:
     directory, blocking = DataDirectory.open(disk / "data", node_id=1, cluster_name="shardforge"), ThreadBlocking(4)
@@ -140,6 +189,47 @@ async def test_deletes_go_on_after_a_flush_that_found_no_room(tmp_path: Path) ->
             await commit(store, b"h gone", None)
             assert await store.coordinator.read_latest(b"h gone") is None
             assert await store.coordinator.read_latest(b"h kept") == value
+            assert replica.led_term, "it went on without a stop"
+
+
+def test_an_engine_says_at_once_that_its_log_for_mirrors_has_stopped_it(tmp_path: Path) -> None:
+    """RocksDB does not count that among its errors. The replica would try in vain until a flush fails too."""
+    with small_disk(tmp_path / "disk") as disk, closing(RocksEngine(disk, SharedMemory(1 << 20, 1 << 20))) as engine:
+        engine.begin_showing()
+        fill(disk)
+        with pytest.raises(NoSpaceError):
+            engine.write([(b"key", b"value")])
+        with pytest.raises(NoSpaceError):
+            engine.write_rate()
+
+
+class FillingBeforeAWrite(WriteWatcher):
+    """Fills the disk when an entry is in the Raft log, and the engine is about to take it."""
+
+    def __init__(self, machine: StateMachine, disk: Path) -> None:
+        self._machine, self._disk = machine, disk
+
+    def writing(self, index: int, keys: list[bytes], size: int) -> None:
+        self.end()
+        fill(self._disk)
+
+    def end(self) -> None:
+        self._machine.watcher = None
+
+
+@pytest.mark.interpreted
+async def test_deletes_go_on_after_the_log_for_mirrors_found_no_room(tmp_path: Path) -> None:
+    """The disk is full before the loan can end. RocksDB takes no more writes after one has failed in its own log."""
+    with small_disk(tmp_path / "disk") as disk:
+        async with store_on(disk) as store:
+            await commit(store, b"h gone", b"small")
+            replica = store.router.shard_of(b"h gone").leader.replica
+            replica.machine.engine.begin_showing()
+            replica.machine.watcher = FillingBeforeAWrite(replica.machine, disk)
+            await commit(store, b"h gone", None)
+            assert await store.coordinator.read_latest(b"h gone") is None
+            assert not replica.machine.engine.is_showing, "the write to that log has failed"
+            await commit(store, b"h other", None)
             assert replica.led_term, "it went on without a stop"
 
 
