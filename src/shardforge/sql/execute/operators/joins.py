@@ -332,25 +332,37 @@ class HashJoin(_Join):
             yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
 
 
-class _Hashed(Staged):
-    def __init__(self, join: HashJoin, lefts: Cursor, run: Run) -> None:
+class _Joining(Staged):
+    """One execution of a join that keeps its right side."""
+
+    def __init__(self, lefts: Cursor, run: Run) -> None:
         super().__init__()
-        self._join = join
         self._lefts = self.hold(lefts)
         self._run = run
+        self._met = _Met()
+
+    async def _begin_left(self, goal: int) -> bool:
+        """Compute the first left rows before the right side is read. If there are none, end and return False."""
+        first = await self._lefts.next(goal_of_left(goal, self._run))
+        if first is None:
+            self.ended = True
+            return False
+        self._lefts = Listed(first, self._lefts)
+        return True
+
+
+class _Hashed(_Joining):
+    def __init__(self, join: HashJoin, lefts: Cursor, run: Run) -> None:
+        super().__init__(lefts, run)
+        self._join = join
         self._table: Table | None = None
         self._at_once = False
-        self._met = _Met()
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         join, run, table = self._join, self._run, self._table
         if table is None:
-            if join._left_first:
-                begun = await _begun(self._lefts, goal, run)
-                if begun is None:
-                    self.ended = True
-                    return one_batch([])
-                self._lefts = begun
+            if join._left_first and not await self._begin_left(goal):
+                return one_batch([])
             if join._to_right is not None and not join._begins_right(run):
                 self._lefts = await join._look_left(self._lefts, join._to_right, run)
             account = self.hold(Account(run))
@@ -376,12 +388,6 @@ class _Hashed(Staged):
         self._lefts.close()
         self.ended = True
         return self._join._part_by_part(lefts, rights, self._run)
-
-
-async def _begun(lefts: Cursor, goal: int, run: Run) -> Cursor | None:
-    """The same rows, of which the first have been computed; None if there are none."""
-    first = await lefts.next(goal_of_left(goal, run))
-    return None if first is None else Listed(first, lefts)
 
 
 def _keyed(table: Table) -> Iterator[tuple[Any, Row]]:
@@ -444,28 +450,21 @@ class NestedLoop(_Join):
         yield out
 
 
-class _Looped(Staged):
+class _Looped(_Joining):
     """The right side is read once."""
 
     def __init__(self, join: NestedLoop, lefts: Cursor, run: Run) -> None:
-        super().__init__()
+        super().__init__(join.as_needed(lefts, run), run)
         self._join = join
-        self._lefts = self.hold(join.as_needed(lefts, run))
-        self._run = run
         self._account = self.hold(Account(run))
         self._kept = Spool(self._account)
         self._rights: Sequence[Row] | None = None
-        self._met = _Met()
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         join, run, kept = self._join, self._run, self._kept
         if self._rights is None:
-            if join._left_first:
-                begun = await _begun(self._lefts, goal, run)
-                if begun is None:
-                    self.ended = True
-                    return one_batch([])
-                self._lefts = begun
+            if join._left_first and not await self._begin_left(goal):
+                return one_batch([])
             source = self.hold(join._right.open(run))
             while (some := await source.next(ALL_ROWS)) is not None:
                 kept.add(some)
