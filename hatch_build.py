@@ -59,7 +59,9 @@ COMPILED: Final = {
     "shard.transport": "peers",
     "sql.bulk": "framing",
     "sql.catalog": "stale store tablelocks",
-    "sql.execute": ("access accumulators context cursors ordering pairs read_ahead row_reader rows scan_condition"),
+    "sql.execute": (
+        "access accumulators context cursors entries ordering pairs read_ahead row_reader rows scan_condition"
+    ),
     "sql.execute.operators": "aggregation apply basic distinct index_join joins scans sorting",
     "sql.execute.expressions": "common_forms",
     "sql.execute.spilling": "accounts merge_sort sizes spools",
@@ -85,7 +87,7 @@ COMPILED: Final = {
     "sql.types.json": "jsonb stored_text tree_text",
     "storage": "gaps mvcc newest_cache version_scan",
     "storage.rocksdb": "engine memory mirror reader snapshot walk",
-    "storage.rows": "fields packing rowcodec",
+    "storage.rows": "fields key_columns packing rowcodec",
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies usage ways",
     "txn": (

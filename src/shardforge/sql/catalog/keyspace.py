@@ -158,6 +158,7 @@ class IndexSpace:
         self._shard_oids = [column_of(table, attnum).type_oid for attnum in self.shard_key]
         self._rest = [place for place, attnum in enumerate(ids) if attnum not in self.shard_key]
         self._fixed: dict[tuple[int, bool], _Fixed] = {}
+        self._beginnings: dict[int, keys.KeyEncoder | None] = {}
         self._told: frozenset[int] | None = None
         self.kind = "range" if table.sharding.kind == "range" else "colocated" if self.shard_key else "hash"
 
@@ -238,10 +239,26 @@ class IndexSpace:
         """
         if None in equal and not finds_null:
             return []
+        if low is None and high is None and not not_null:  # joins, lists and foreign keys ask so for each value
+            count = len(equal)
+            encode = self._beginnings[count] if count in self._beginnings else self._beginning(count)
+            if encode is not None:
+                start = encode(equal if self._keyed is None else self._keyed(equal))
+                return [(start, prefix_end(start))]
         if self._has_shapes:
             limits = self._limits(equal, low, high)
             return [span for pair in limits for span in self._spans(equal, *pair, shard, not_null=not_null)]
         return self._spans(equal, low, high, shard, not_null=not_null)
+
+    def _beginning(self, count: int) -> keys.KeyEncoder | None:
+        """The encoder of what entries begin with whose first columns are equal; None unless those columns decide it."""
+        encode, own = None, len(self.columns)
+        if self.kind == "range" and count <= own:
+            encode = keys.key_encoder(self.columns[:count], range_prefix(self._number, self.index.number))
+        elif self.kind == "hash" and count == own:
+            encode = keys.hashed_key_encoder(self.columns, self._number, self.index.number)
+        self._beginnings[count] = encode
+        return encode
 
     def spans_of_key(self, values: Values, shard: Values | None) -> list[Bounds]:
         """The spans of entries with these values in all columns. NULL finds NULL."""

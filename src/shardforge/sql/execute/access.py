@@ -115,7 +115,8 @@ class AccessReader:
             return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
         for values in self._combinations(row, ctx):
-            found.update(dict.fromkeys(self._spans_of(values, row, ctx)))
+            for span in self._spans_of(values, row, ctx):
+                found[span] = None
         return list(found)
 
     def _spans_of(self, values: tuple[Any, ...], row: Any, ctx: Any) -> list[Bounds]:

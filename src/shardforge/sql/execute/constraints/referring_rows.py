@@ -16,11 +16,11 @@ from shardforge.ids import Bounds
 from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
 from shardforge.sql.execute.spilling.spools import KeySet
+from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types.collation.values import keys_in
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
@@ -104,7 +104,7 @@ class ReferringRows:
 
     def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Bounds]]:
         """The spans of the index that have the entries for the keys, as many at a time as one scan takes."""
-        space = IndexSpace(self._writer.table, index)
+        space = space_of(self._writer.table, index)
         order = {attnum: place for place, attnum in enumerate(self._key.columns)}
         columns = index.columns[: len(self._key.columns)]
         leading = [order[part.column_id] for part in columns]

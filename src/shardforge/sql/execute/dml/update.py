@@ -21,6 +21,7 @@ from shardforge.sql.execute.dml.independence import updates_independently
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
+from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
 from shardforge.sql.execute.dml.target import Changed
 from shardforge.sql.execute.expressions import compile_expression
@@ -258,7 +259,7 @@ class Update(TableOperator):
         super().__init__(node.columns, [self.updater])
         self._source = LockedSource(node.source, statement.key, LockStrength.NO_KEY_UPDATE, compiler)
         layout = {column: offset for offset, column in enumerate(self._source.columns)}
-        self._old = [layout[statement.old[attnum]] for attnum in writer.attnums]
+        self._old = picker([layout[statement.old[attnum]] for attnum in writer.attnums])
         self._assignments = [
             (writer.position[attnum], compile_expression(value, layout)) for attnum, value in statement.assignments
         ]
@@ -353,7 +354,7 @@ class Update(TableOperator):
     def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
         """The row as it was, and with the assigned values in it."""
         yield_point()
-        old = tuple([source[place] for place in self._old])
+        old = tuple(self._old(source))
         values: list[Any] = list(old)
         for offset, function in self._assignments:
             values[offset] = function(source, run)
@@ -371,17 +372,18 @@ class Delete(TableOperator):
         self._source = LockedSource(node.source, statement.key, LockStrength.UPDATE, compiler)
         layout = {column: offset for offset, column in enumerate(self._source.columns)}
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
-        self._places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
+        places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
+        self._stored = picker(places)
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
         features, fast_paths = self.target.features, compiler.fast_paths
         self._in_portions = self._returning is None and DELETE_IN_PORTIONS.allows(features, fast_paths=fast_paths)
         scan = self._source.by_key(self._returning)
         if scan is not None and DELETE_BY_KEY.allows(features, fast_paths=fast_paths):
             returning = None if self._returning is None else self._returning.single
-            self.one_row = DeleteByKey(scan, self.target, self._places, returning)
+            self.one_row = DeleteByKey(scan, self.target, places, returning)
         runs_through = self._source.met is None and not may_wait(rules_of(node.change))
         if runs_through and LOCKS_AHEAD.allows(features, fast_paths=fast_paths):
-            self._source.locks = delete_locks_of(self.target, self._places)
+            self._source.locks = delete_locks_of(self.target, places)
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were deleted, the RETURNING rows)."""
@@ -408,8 +410,8 @@ class Delete(TableOperator):
         await run.changed()
 
     def _gone(self, found: Sequence[tuple[bytes, Row]]) -> Iterator[Changed]:
-        places = self._places
-        return (Changed(key, tuple([row[place] for place in places]), None) for key, row in found)
+        stored = self._stored
+        return (Changed(key, tuple(stored(row)), None) for key, row in found)
 
 
 def _sources_of(gone: Sequence[Changed], found: Sequence[tuple[bytes, Row]]) -> Iterator[Row]:
