@@ -186,12 +186,12 @@ class Compiler:
 
     def _adaptive(self, node: Node) -> Operator:
         match node:
-            case nodes.Race(scan=scan, key=key, counts_first=counts_first):
+            case nodes.Race(scan=scan):
                 rivals = [
                     Rival(AccessReader(scan.table, rival.access, {}), self._in_reserve(rival.plan), rival.pace)
                     for rival in node.rivals
                 ]
-                return Race(self._scan(scan), rivals, key, counts_first)
+                return Race(self._scan(scan), rivals, node)
             case nodes.Choice(plans=(first, second), top=top, budget=budget):
                 plans = [self.compile(first), self._in_reserve(second)]
                 return Choice(plans, node.sorting, sorting.compiled_top(top), budget)

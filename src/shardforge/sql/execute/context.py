@@ -215,6 +215,7 @@ class Run:
         "ahead",
         "budget",
         "computed",
+        "counted",
         "ctes",
         "eval",
         "exec",
@@ -254,6 +255,8 @@ class Run:
         """Rows that stand in for those of a WITH query: the working table of a recursive one."""
         self.ahead: Any = None
         """The `ReadAhead` of the subquery that is about to run, until its scan takes it."""
+        self.counted: Any = None
+        """The `KeptEntries` of the index that has won a race, until its scan takes them."""
         self.stops = False
         """Whether the plan has side effects and rows may be left untaken. Such rows must have none."""
         self.singly = False

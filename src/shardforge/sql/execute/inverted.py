@@ -20,6 +20,8 @@ from shardforge.txn.scan import Scan
 
 FEW: Final = 200
 """Rows that are fetched rather than looked for under another term."""
+KEPT_MAX: Final = 4 * BATCH_ROWS
+"""Up to this many entries that were counted are kept for the scan that follows."""
 
 Keys = dict[bytes, None]
 """Keys of rows, in the order in which they were found."""
@@ -134,13 +136,18 @@ class InvertedReader:
         return self._space.spans_of_prefix((term.column,), term.text)
 
 
-async def count_up_to(spans: list[Bounds], run: Run, most: int) -> int:
-    """The number of entries in some spans. Counting ends once there are more than `most`."""
+async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
+    """The number of entries in some spans. Counting ends once there are more than `most`.
+
+    `kept` gets the first entries, which are all unless they are very many.
+    """
     count = 0
     scan = run.reader.open_scan(spans, reverse=False)
     try:
         while count <= most and (chunk := await scan.next(min(most + 1 - count, BATCH_ROWS))) is not None:
             count += len(chunk)
+            if kept is not None and count <= KEPT_MAX:
+                kept += chunk
     finally:
         scan.close()
     return count

@@ -14,6 +14,7 @@ from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Pace
 from shardforge.sql.execute.inverted import InvertedReader, count_up_to
+from shardforge.sql.plan.accesses import Access
 from shardforge.txn.coordinator import RemoteFilter
 
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
@@ -43,6 +44,10 @@ def entries(reader: AccessReader, run: Run, row: Any = (), remote_filter: Remote
     access = reader.access
     if access.point:
         return Points(run, reader.keys(row, run))
+    counted: KeptEntries | None = run.counted
+    if counted is not None and counted.access is access:
+        run.counted = None
+        return counted
     spans = reader.spans(row, run)
     if access.merged and len(spans) > 1:
         return Merged(run, spans, reader.space.order_prefix(), access.reverse, remote_filter)
@@ -68,8 +73,11 @@ async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -
     return found
 
 
-async def entries_up_to(reader: AccessReader, run: Run, most: int) -> int:
-    """The number of entries that an access selects. Counting ends once there are more than `most`."""
+async def entries_up_to(reader: AccessReader, run: Run, most: int, kept: Pairs | None = None) -> int:
+    """The number of entries that an access selects. Counting ends once there are more than `most`.
+
+    `kept` gets the first entries, if they are small and counting reads them in the order in which a scan would.
+    """
     count = 0
     if reader.arms:
         for arm in reader.arms:
@@ -82,8 +90,28 @@ async def entries_up_to(reader: AccessReader, run: Run, most: int) -> int:
     elif reader.access.point:
         count = len(reader.keys((), run))
     else:
-        count = await count_up_to(reader.spans((), run), run, most)
+        keeps = not (reader.primary or reader.access.merged or reader.access.reverse)
+        count = await count_up_to(reader.spans((), run), run, most, kept if keeps else None)
     return count
+
+
+class KeptEntries(Cursor):
+    """All entries of an access, which were read to count them. The scan that begins next takes them from its run."""
+
+    def __init__(self, access: Access, found: Pairs) -> None:
+        self.access = access
+        self._found = found
+        self._at = 0
+        self._pace = Pace()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        start = self._at
+        self._at += self._pace.size(goal)
+        some: list[Any] = self._found[start : self._at]
+        return some or None
+
+    def close(self) -> None:
+        """It holds nothing."""
 
 
 class Fetched(Cursor):

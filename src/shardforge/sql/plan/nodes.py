@@ -74,6 +74,8 @@ class Race(Node):
     key: ColumnId
     counts_first: bool
     """Whether the rivals' entries are counted before the scan begins."""
+    expected: int
+    """The estimate of the first rival's entries, if that rival is thought to be cheaper than the scan; else 0."""
 
 
 @plan_node

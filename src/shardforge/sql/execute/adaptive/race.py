@@ -5,18 +5,20 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
-from shardforge.sql.execute.pairs import entries_up_to
+from shardforge.sql.execute.pairs import KeptEntries, entries_up_to
+from shardforge.sql.plan import nodes
 
 FIRST_ROWS: Final = 32
 """The scan reads at least this many rows, and as many as are wanted, before the first count."""
 FIRST_ENTRIES: Final = 400
-"""This many entries are counted where the count comes first."""
+"""At least this many entries are counted where the count comes first."""
+MARGIN: Final = 2
+"""A rival that is thought to be cheaper wins that count with up to this many times the entries of its estimate."""
 GROWTH: Final = 4
 ROWS_MAX: Final = 100_000
 """A scan that has given this many rows goes on alone, so that their keys need not be kept."""
@@ -34,13 +36,17 @@ class Rival:
 class Race(Operator):
     """Gives the rows of a scan, and changes to a rival scan if that turns out to have few entries."""
 
-    def __init__(self, scan: TableScanOperator, rivals: list[Rival], key: ColumnId, counts_first: bool) -> None:
+    def __init__(self, scan: TableScanOperator, rivals: list[Rival], node: nodes.Race) -> None:
         super().__init__(scan.columns)
         self.scan = scan
         self.rivals = rivals
-        self.key = self.layout[key]
-        self.counts_first = counts_first
+        self.key = self.layout[node.key]
+        self.first_entries = max(FIRST_ENTRIES, MARGIN * node.expected) if node.counts_first else 0
+        """How many entries of the rivals are counted before the scan begins."""
         self.has_effects = scan.has_effects
+
+    def first_scan(self) -> Operator | None:
+        return None if self.first_entries else self.scan
 
     def open(self, run: Run) -> Cursor:
         return _Racing(self, run)
@@ -58,12 +64,14 @@ class _Racing(Cursor):
         self._counted = 0
         """No rival has so few entries."""
         self._given: set[bytes] = set()
+        self._entries: KeptEntries | None = None
+        """The winner's entries, until it takes them."""
 
     async def next(self, goal: int) -> list[Row] | None:
         race, run = self._race, self._run
         if self._pairs is None and self._winner is None:
-            if race.counts_first:
-                await self._count(FIRST_ENTRIES)
+            if race.first_entries:
+                await self._count(race.first_entries)
             if self._winner is None:
                 source = race.scan.open_pairs(run, goal)
                 if source is None:
@@ -97,17 +105,25 @@ class _Racing(Cursor):
         """Begin the first rival that has few entries beside the rows that the scan has read, or `least` at most."""
         for rival in self._race.rivals:
             most = max(int(self._read * rival.pace), least)
-            if most > self._counted and await entries_up_to(rival.access, self._run, most) <= most:
+            kept: Pairs = []
+            if most > self._counted and (count := await entries_up_to(rival.access, self._run, most, kept)) <= most:
+                # A run that resumes may fetch the rows at a newer snapshot than the entries have.
+                if len(kept) == count and not self._run.resumes:
+                    self._entries = KeptEntries(rival.access.access, kept)
                 self._winner = rival.plan.open(self._run)
                 return
         self._counted = max(self._counted, least)
 
     async def _rest(self, winner: Cursor, goal: int) -> list[Row] | None:
-        given, key = self._given, self._race.key
-        while (rows := await winner.next(goal)) is not None:
-            if fresh := [row for row in rows if row[key] not in given] if given else rows:
-                return fresh
-        return None
+        given, key, run = self._given, self._race.key, self._run
+        run.counted, self._entries = self._entries, None
+        try:
+            while (rows := await winner.next(goal)) is not None:
+                if fresh := [row for row in rows if row[key] not in given] if given else rows:
+                    return fresh
+            return None
+        finally:
+            run.counted = None  # a scan whose condition is false for all rows has not taken them
 
     def close(self) -> None:
         if self._pairs is not None:

@@ -229,6 +229,7 @@ class _Reader:
             ),
             key=key,
             counts_first=rival_leads or not (path.used or keys),
+            expected=round(rivals[0].entries) if rival_leads else 0,
             **steps.streaming(plans[0] if rival_leads else first),
         )
 
