@@ -1,12 +1,15 @@
 """Aggregate calls, compiled: what a group's state is, how it takes rows, and how it ends as a value.
 
 Aggregates with DISTINCT or ORDER BY, ordered-set and hypothetical-set ones collect their input and end in one go.
+Most groups have few rows, so what a state costs to begin and to end matters as much as what a row costs.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import compress
 from operator import itemgetter
 from typing import Any, Final, Protocol
 
@@ -18,17 +21,21 @@ from shardforge.sql.execute.context import Account, Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.execute.operators.sorting import order_key
 from shardforge.sql.execute.ordering import sort_by_first
-from shardforge.sql.execute.rows import is_narrow, values_function
+from shardforge.sql.execute.rows import has_effects, is_narrow, values_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.functions.aggregates.ordered_set import OrderedSet, hypothetical_set, ordered_set
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in
 from shardforge.sql.types.collation.values import Order
-from shardforge.sql.types.registry import format_type
+from shardforge.sql.types.registry import format_type, sort_key
 
 _KEY = itemgetter(0)
 NARROW_BYTES: Final = 56
 """About the memory of a number, or a date, in a list."""
+IN_SET_BYTES: Final = 100
+"""The same in a set."""
+SET_MAX: Final = 256
+"""A group with more distinct values sorts them, which can go on in a file."""
 
 
 class Growth:
@@ -72,14 +79,28 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
     if found is None:
         names = ", ".join(format_type(oid) for oid in types)
         raise unsupported(f"aggregate {call.name}({names})")
-    if call.distinct or call.order_by:
-        return _Collected(call, found, layout)
-    is_simple = found.strict and not found.needs_context and (found.folds or is_narrow(call.type))
-    if is_simple and call.filter is None and len(call.args) == 1:
-        return _OneArgument(call, found, layout)
-    if call.star and call.filter is None and call.name == "count":
+    if call.filter is None:
+        quick = _by_row(call, found, layout)
+    else:
+        # Calls with side effects have to take turns, row by row.
+        inner = None if has_effects((call.filter, call.args)) else _by_row(replace(call, filter=None), found, layout)
+        quick = None if inner is None else _Filtered(inner, call.filter, layout)
+    if quick is not None:
+        return quick
+    return _Collected(call, found, layout) if call.distinct or call.order_by else _Plain(call, found, layout)
+
+
+def _by_row(call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> ByRow | None:
+    """The accumulator of a call without a FILTER, if it is one of the simple kinds."""
+    if call.star and call.name == "count":
         return _CountRows()
-    return _Plain(call, found, layout)
+    if len(call.args) != 1 or call.order_by:
+        return None
+    if call.distinct:
+        oid = call.args[0].type
+        return _Distinct(call, found, layout) if is_narrow(oid) and sort_key(oid) is None and not call.orders else None
+    is_simple = found.strict and not found.needs_context and (found.folds or is_narrow(call.type))
+    return _OneArgument(call, found, layout) if is_simple else None
 
 
 def _sorted_value(key: tree.SortKey) -> tree.Expression:
@@ -95,6 +116,18 @@ class ByRow(ABC):
     """An accumulator that can take a batch of rows of many groups in one go."""
 
     @abstractmethod
+    def begin(self, ctx: Any, account: Account) -> Any:
+        """The state of a new group."""
+
+    @abstractmethod
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
+        """The state of a group that has taken these rows."""
+
+    @abstractmethod
+    def end(self, state: Any, ctx: Any) -> Any:
+        """The value of a group."""
+
+    @abstractmethod
     def add_to_each(
         self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
     ) -> None:
@@ -104,10 +137,10 @@ class ByRow(ABC):
 class _CountRows(ByRow):
     """count(*)."""
 
-    def begin(self, ctx: Any, account: Account) -> int:
+    def begin(self, ctx: Any, account: Account) -> Any:
         return 0
 
-    def add(self, state: int, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> int:
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
         return state + len(rows)
 
     def add_to_each(
@@ -116,7 +149,7 @@ class _CountRows(ByRow):
         for states in groups:
             states[place] += 1
 
-    def end(self, state: int, ctx: Any) -> int:
+    def end(self, state: Any, ctx: Any) -> Any:
         return state
 
 
@@ -161,6 +194,29 @@ class _OneArgument(ByRow):
 
     def end(self, state: Any, ctx: Any) -> Any:
         return self._found.final(state)
+
+
+class _Filtered(ByRow):
+    """Another accumulator, which gets only the rows that pass a FILTER."""
+
+    def __init__(self, inner: ByRow, condition: tree.Expression, layout: Layout) -> None:
+        self._inner = inner
+        self._passes = values_function(condition, layout)
+
+    def begin(self, ctx: Any, account: Account) -> Any:
+        return self._inner.begin(ctx, account)
+
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
+        return self._inner.add(state, list(compress(rows, self._passes(rows, ctx))), ctx, growth)
+
+    def add_to_each(
+        self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
+    ) -> None:
+        passes = self._passes(rows, ctx)
+        self._inner.add_to_each(list(compress(groups, passes)), place, list(compress(rows, passes)), ctx, growth)
+
+    def end(self, state: Any, ctx: Any) -> Any:
+        return self._inner.end(state, ctx)
 
 
 class _Plain:
@@ -272,6 +328,71 @@ class _Collected:
                     last = identity
                 result = found.step(result, *values)
         return found.final(result)
+
+
+class _FewValues:
+    """The distinct values of a group, and the account whose file they go to when they become many."""
+
+    def __init__(self, account: Account) -> None:
+        self.values: set[Any] = set()
+        self.account = account
+
+
+class _Distinct(ByRow):
+    """DISTINCT over one narrow argument whose values are their own sort keys, such as an id.
+
+    A group keeps a set. When that grows large, the group goes on with the state of `_Collected`.
+    """
+
+    def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
+        self._found = found
+        self._values = values_function(call.args[0], layout)
+        value = tree.ColumnRef(ColumnId(-1), call.args[0].type)
+        self._many = _Collected(replace(call, args=(value,)), found, {value.column: 0})
+
+    def begin(self, ctx: Any, account: Account) -> Any:
+        return _FewValues(account)
+
+    def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
+        for part in parts(rows):
+            for value in dict.fromkeys(self._values(part, ctx)):
+                state = self._with(state, value, ctx, growth)
+        return state
+
+    def add_to_each(
+        self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
+    ) -> None:
+        for at, value in enumerate(self._values(rows, ctx)):
+            if at % ROWS == ROWS - 1:
+                yield_point()
+            states = groups[at]
+            states[place] = self._with(states[place], value, ctx, growth)
+
+    def _with(self, state: Any, value: Any, ctx: Any, growth: Growth | None) -> Any:
+        """The state of a group that has one more value."""
+        if value is None and self._found.strict:
+            return state
+        if not isinstance(state, _FewValues):
+            return self._many.add(state, [(value,)], ctx, growth)
+        values = state.values
+        if value not in values:
+            values.add(value)
+            if growth is not None:
+                growth.size += IN_SET_BYTES
+            if len(values) > SET_MAX:
+                if growth is not None:
+                    growth.size -= len(values) * IN_SET_BYTES
+                return self._many.add(self._many.begin(ctx, state.account), [(one,) for one in values], ctx, growth)
+        return state
+
+    def end(self, state: Any, ctx: Any) -> Any:
+        if not isinstance(state, _FewValues):
+            return self._many.end(state, ctx)
+        found = self._found
+        result = found.init(ctx.eval) if found.needs_context else found.init()
+        for value in sorted([one for one in state.values if one is not None]):
+            result = found.step(result, value)
+        return found.final(found.step(result, None) if None in state.values else result)
 
 
 class _OrderedSet:

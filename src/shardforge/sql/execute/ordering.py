@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 from shardforge.scheduler.chunks import Pile
@@ -15,6 +16,7 @@ AT_ONCE: Final = 10_000
 SLOW_AT_ONCE: Final = 1_000
 """The same for anything else: a comparison may call functions."""
 _FAST: Final = frozenset({int, float, str, bytes})
+_FIRST: Final = itemgetter(0)
 SAMPLED: Final = 16
 """Values of the sample for each portion, so that hardly one is much longer than the others."""
 
@@ -59,4 +61,7 @@ def put_in_order(rows: list[Any], order: Sequence[int]) -> None:
 
 def sort_by_first(rows: list[Any]) -> None:
     """Sort tuples by their first items, stably."""
-    put_in_order(rows, order_of(Pile(row[0] for row in each(rows))))
+    if len(rows) <= SLOW_AT_ONCE:
+        rows.sort(key=_FIRST)
+    else:
+        put_in_order(rows, order_of(Pile(row[0] for row in each(rows))))

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.expressions import common_forms
+from shardforge.sql.execute.expressions import common_forms, keyed
 from shardforge.sql.execute.expressions.core import (
     Function,
     Layout,
@@ -30,6 +30,9 @@ def compile_condition(condition: Expression, layout: Layout) -> Function:
 
 @compiles(tree.BoolOp)
 def _bool_op(expression: tree.BoolOp, layout: Layout) -> Function:
+    find = keyed.first_true(expression.args, layout) if expression.op == "or" else None
+    if find is not None:
+        return lambda row, ctx: None if (place := find(row, ctx)) == keyed.UNKNOWN else place >= 0
     args = [compile_expression(arg, layout) for arg in expression.args]
     if expression.op == "not":
         return common_forms.negation(args[0])
@@ -103,6 +106,9 @@ def _boolean_test(expression: tree.BooleanTest, layout: Layout) -> Function:
 def _case(expression: tree.Case, layout: Layout) -> Function:
     if expression.subject is not None:
         return _simple_case(expression, expression.subject, layout)
+    find = keyed.first_true([when for when, _ in expression.whens], layout)
+    if find is not None:
+        return _keyed_case(expression, find, layout)
     whens = [(compile_expression(when, layout), compile_expression(then, layout)) for when, then in expression.whens]
     otherwise = compile_optional(expression.otherwise, layout)
 
@@ -113,6 +119,13 @@ def _case(expression: tree.Case, layout: Layout) -> Function:
         return None if otherwise is None else otherwise(row, ctx)
 
     return case
+
+
+def _keyed_case(expression: tree.Case, find: Function, layout: Layout) -> Function:
+    """`find` gives the place of a row's arm, or a negative number."""
+    results = [compile_expression(then, layout) for _, then in expression.whens]
+    otherwise = compile_optional(expression.otherwise, layout) or common_forms.constant(None)
+    return lambda row, ctx: (results[place] if (place := find(row, ctx)) >= 0 else otherwise)(row, ctx)
 
 
 def _simple_case(expression: tree.Case, subject: Expression, layout: Layout) -> Function:

@@ -1,0 +1,118 @@
+"""Many conditions that compare the same values with different constants, answered by one look into a dictionary.
+
+    CASE WHEN id = 1 THEN ... WHEN id = 2 THEN ...           an ORM updates many objects
+    (a, b) IN ((1, 2), (3, 4), ...), which is bound to an OR  it fetches many by a key of two columns
+
+Such a statement has a condition for each of its rows, so trying them in turn would take quadratic time.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Sequence
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.execute.expressions import common_forms
+from shardforge.sql.execute.expressions.calls import implementation_for
+from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, once_for_run
+from shardforge.sql.execute.expressions.dependence import Dependence
+from shardforge.sql.plan.comparisons import EQUAL, strategy_of, without_relabel
+
+CONDITIONS_MIN: Final = 8
+"""Fewer conditions are tried in less time than a dictionary is made."""
+NONE_TRUE: Final = -1
+"""The answer when all conditions are false."""
+UNKNOWN: Final = -2
+"""The answer when no condition is true, and at least one is NULL."""
+
+_Key = tuple[Any, ...]
+
+
+class _Keys(NamedTuple):
+    """What the conditions compare with, in one execution."""
+
+    places: dict[_Key, int]
+    """The first condition of each key without a NULL."""
+    with_nulls: list[_Key]
+
+
+def first_true(conditions: Sequence[Expression], layout: Layout) -> Function | None:
+    """(row, ctx) -> the place of the first condition that is true, NONE_TRUE or UNKNOWN.
+
+    Return None unless the conditions are many, and differ only in constants and parameters.
+    """
+    if len(conditions) < CONDITIONS_MIN or (first := _sides(conditions[0])) is None or not _are_steady(first[0]):
+        return None
+    given: list[list[Expression]] = []
+    for condition in each(conditions):
+        sides = _sides(condition)
+        if sides is None or sides[0] != first[0]:
+            return None
+        given.append(sides[1])
+    subjects = [compile_expression(subject, layout) for subject in first[0]]
+    keys_of_run = _keys_function(given)
+
+    def find(row: Any, ctx: Any) -> int:
+        keys: _Keys = keys_of_run(row, ctx)
+        key = tuple([subject(row, ctx) for subject in subjects])
+        place = keys.places.get(key)
+        if place is not None:
+            return place
+        if None not in key and not keys.with_nulls:
+            return NONE_TRUE
+        others = chain(each(keys.with_nulls), each(keys.places) if None in key else ())
+        return UNKNOWN if any(_may_equal(key, other) for other in others) else NONE_TRUE
+
+    return find
+
+
+def _sides(condition: Expression) -> tuple[list[Expression], list[Expression]] | None:
+    """The left and the right sides of an AND of equalities, if the right ones are constants or parameters."""
+    lefts: list[Expression] = []
+    rights: list[Expression] = []
+    for part in walk.conjuncts(condition):
+        if not isinstance(part, tree.Call) or part.proc >= FIRST_USER_OID or strategy_of(part.proc) != EQUAL:
+            return None
+        left, right = part.args[0], without_relabel(part.args[1])
+        if not isinstance(right, tree.Const | tree.Param) or implementation_for(part).call is not operator.eq:
+            return None
+        lefts.append(left)
+        rights.append(right)
+    return lefts, rights
+
+
+def _are_steady(subjects: list[Expression]) -> bool:
+    """Whether nobody can tell that each is evaluated exactly once. An AND may never get to its later parts."""
+    calls = (node for node in walk.nodes(subjects[0]) if isinstance(node, tree.Call))
+    if any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls):
+        return False
+    return all(isinstance(without_relabel(subject), tree.ColumnRef) for subject in subjects[1:])
+
+
+def _keys_function(given: list[list[Expression]]) -> Function:
+    """(row, ctx) -> the `_Keys`. They are made now if they are constants, and else once for a run."""
+    functions = [[compile_expression(value, {}) for value in values] for values in given]
+
+    def keys(row: Any, ctx: Any) -> _Keys:
+        made = _Keys({}, [])
+        for place, values in enumerate(each(functions)):
+            key = tuple([value(row, ctx) for value in values])
+            if None in key:
+                made.with_nulls.append(key)
+            else:
+                made.places.setdefault(key, place)
+        return made
+
+    if any(isinstance(value, tree.Param) for values in each(given) for value in values):
+        return once_for_run(keys, Dependence.PARAMETERS)
+    return common_forms.constant(keys((), None))
+
+
+def _may_equal(one: _Key, other: _Key) -> bool:
+    """Whether no two values tell the keys apart."""
+    return all(ours is None or theirs is None or ours == theirs for ours, theirs in zip(one, other, strict=True))
