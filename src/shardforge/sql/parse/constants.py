@@ -20,8 +20,11 @@ from typing import Final
 INT4, INT8, NUMERIC, STRING = "\0i", "\0l", "\0n", "\0s"
 """Kinds of literals, as they stand in a template. NUL is in no text that the parser accepts."""
 
-TEXT_SIZE_MAX: Final = 32_768
+TEXT_SIZE_MAX: Final = 65_536
 LITERALS_MAX: Final = 500
+"""A statement with more literals gets a shared plan only when its template comes again. A list counts as two."""
+VALUES_MAX: Final = 4_000
+"""The most literals of a text that shares a plan. They are read without a pause."""
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 _NEGATED_DIFFERENTLY = (_INT4_MAX + 1, _INT8_MAX + 1)
 """Integers that have a smaller type behind a minus sign."""
@@ -96,7 +99,10 @@ def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
     head = _plain_head(text)
     parts: list[str] = [head]
     values: list[Value] = []
-    for between, number, string, other in _tokens.findall(text, len(head)):
+    tokens = _tokens.findall(text, len(head))
+    if len(tokens) > VALUES_MAX:
+        return None
+    for between, number, string, other in tokens:
         parts.append(between)
         if number:
             if len(number) <= 9 and number.isdecimal():
@@ -114,9 +120,7 @@ def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
             values.append(inside.replace("''", "'"))
         elif other:
             return None
-    if not values or len(values) > LITERALS_MAX:
-        return None
-    return "".join(parts), tuple(values)
+    return ("".join(parts), tuple(values)) if values else None
 
 
 def _plain_head(text: str) -> str:
@@ -152,12 +156,11 @@ def _number(number: str) -> tuple[str, Value] | None:
 def literals(text: str) -> list[Literal]:
     """The positions of the literals in a text that `lift` accepts, in order."""
     found = []
-    ascii_only = text.isascii()
+    location = done = 0
     for match in _tokens.finditer(text):
         if match[2] or match[3]:
-            location = match.end(1)
-            if not ascii_only:
-                location = len(text[:location].encode())
+            location += len(text[done : match.end(1)].encode("utf-8", "surrogatepass"))
+            done = match.end(1)
             minus = _minus.search(match[1])
             at = -1 if minus is None else location - len(minus[0])
             found.append(Literal(location, at))

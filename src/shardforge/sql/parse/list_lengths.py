@@ -28,6 +28,8 @@ _LIST: Final = re.compile(
 _IN_MIN: Final = 3
 """A shorter list of IN stays as it is written. The binder makes an equality of a single value."""
 _PARAMETERS_MAX: Final = 1000
+_REMEMBERED_MAX: Final = 8192
+"""Characters of a template whose lists are remembered."""
 _PARAMETER: Final = re.compile(r"(?<![\w$\x80-\U0010ffff])\$([1-9][0-9]{0,3})(?![\w$.\x80-\U0010ffff])")
 _PLAIN: Final = re.compile(r"""(?>(?:[^'"$/;-]++|'[^'\\\0]*+'|"[^"\0]*+"|-(?!-)|/(?!\*))*)""")
 """A template without comments, dollar quotes and escapes, in which no parameter stands between quotes."""
@@ -55,7 +57,7 @@ def _lists(template: str) -> Iterator[tuple[re.Match[str], int]]:
 
 def gathered(template: str, values: tuple[Value, ...]) -> Lifted:
     """The statement with two places for each of its lists."""
-    short, spans = _gathering(template)
+    short, spans = (_gathering if len(template) <= _REMEMBERED_MAX else _gathering.__wrapped__)(template)
     if not spans:
         return Lifted(template, values)
     kept: list[Value] = []

@@ -117,6 +117,11 @@ class Marked(NamedTuple):
     lists: Mapping[str, Members | LongValues]
     """The lists by their marks, in the order of the text."""
 
+    @property
+    def has_values(self) -> bool:
+        """Whether one of the lists is a VALUES. A statement whose lists are all of IN may share a plan as others do."""
+        return any(isinstance(found, LongValues) for found in self.lists.values())
+
     def template(self) -> tuple[Any, ...] | None:
         """A key that statements share if only the rows of their VALUES differ; None where no plan can be shared."""
         if len(self.text) > _TEMPLATE_MAX or "$" in self.text or "\0" in self.text:

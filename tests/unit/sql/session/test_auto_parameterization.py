@@ -10,6 +10,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.parse import kinds, lift, literals
+from shardforge.sql.parse.constants import VALUES_MAX
 from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
@@ -66,7 +67,7 @@ def test_plain_literals_are_lifted(text: str, values: tuple[Any, ...]) -> None:
         "SELECT 1; SELECT 2",
         "SELECT 'a\0b'",
         "SELECT '\ud800'",
-        "SELECT " + ",".join("1" * 501),
+        "SELECT " + ",".join("1" * (VALUES_MAX + 1)),
     ],
 )
 def test_what_is_not_plain_is_left_alone(text: str) -> None:

@@ -14,6 +14,7 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.constants import filled, lift, trimmed
 from shardforge.sql.parse.list_lengths import gathered_parameters, padded
+from shardforge.sql.parse.repetitions import with_usual_counts
 from shardforge.sql.types import oids
 from tests.inprocess import MEMORY, failure, run, run_prepared, run_script, running_node, session_of
 
@@ -240,3 +241,61 @@ def test_what_only_looks_like_an_outer_comment_stays(text):
 )
 def test_only_lists_whose_length_means_nothing_are_padded(text, longer):
     assert filled(*padded(*lift(text))) == (longer or text)
+
+
+def _arms(keys, then="'v{}'"):
+    return " ".join(f"WHEN (t.id = {key}) THEN {then.format(key)}" for key in keys)
+
+
+def _listed(keys, form="{}", between=", "):
+    return between.join(form.format(key) for key in keys)
+
+
+BATCHES = {
+    "case": lambda keys: (
+        f"UPDATE t SET name = (CASE {_arms(keys)} ELSE NULL END)::text WHERE id IN ({_listed(keys)}) RETURNING *"
+    ),
+    "simple case": lambda keys: f"SELECT id FROM t ORDER BY CASE id {_listed(keys, 'WHEN {0} THEN {0}', ' ')} END, id",
+    "rows": lambda keys: f"SELECT id FROM t WHERE (id, id + 1) IN ({_listed(keys, '({}, 5)')})",
+    "or": lambda keys: f"SELECT id FROM t WHERE ({_listed(keys, '(id = {0} AND t.id = {0})', ' OR ')}) AND id > 2",
+    "list": lambda keys: f"DELETE FROM t WHERE id IN ({_listed([*keys, *range(10**8, 10**8 + 1200)])}) RETURNING id",
+}
+
+
+@pytest.mark.parametrize(
+    ("form", "least"), [*[(form, 20) for form in BATCHES], pytest.param("case", 270, marks=pytest.mark.slow)]
+)
+async def test_batches_of_about_one_size_share_a_plan(form, least):
+    async with running_node() as node:
+        session, chance, plans = session_of(node), Random(1), []
+        await run_script(session, TABLES)
+        for count in range(least, least + 4):
+            text = BATCHES[form](chance.sample(range(count + 5), count))
+            shared, answers = session.prepare(text), []
+            for prepared in (shared, session.prepare_parsed(parse(text)[0])):
+                await run(session, "BEGIN")
+                answers.append(await run_prepared(session, prepared, ()))
+                await run(session, "ROLLBACK")
+            assert answers[0] == answers[1]
+            plans.append(shared.executable)
+        assert plans[1] is plans[2] is plans[3]
+        assert (plans[0] is plans[1]) == (least == 20), "the first statement with very many literals is bound once"
+
+
+@pytest.mark.parametrize(
+    ("text", "last"),
+    [
+        (f"CASE {_arms(range(29))} END", " WHEN (t.id = 28) THEN 'v28'"),
+        (f"CASE {_arms(range(29))} || 'x' END", ""),
+        (f"CASE {_arms(range(29))}::text END", ""),
+        (f"CASE {_arms(range(29))} WHEN true THEN NULL END", ""),
+        (f"CASE {_listed(range(29), 'WHEN f() = {} THEN 1', ' ')} END", ""),
+        (f"(a, b) IN ({_listed(range(30), '({}, 1)')}) AND 5", ", (29, 1)"),
+        (f"VALUES {_listed(range(30), '({}, 1)')}", ""),
+        (f"7 AND ({_listed(range(30), 'a = {}', ' OR ')})", " OR a = 29"),
+        (f"{_listed(range(30), 'a = {}', ' OR ')} AND b", ""),
+    ],
+    ids=range(9),
+)
+def test_only_whole_parts_are_repeated(text, last):
+    assert filled(*with_usual_counts(*lift(text))) == text.replace(last, last * 4)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.parse import Literal, Node, Value
 from shardforge.sql.session.plan_cache.templates import LIMIT_MIN
 
@@ -73,6 +74,7 @@ class LiteralNodes:
         return self._constant(node, kept, found) if constant["ival"].get("ival", 0) >= LIMIT_MIN else node
 
     def _constant(self, node: Node, kept: set[int], found: dict[int, bool]) -> Node:
+        yield_point()
         constant = node["A_Const"]
         location = constant.get("location", 0)
         site = self._sites.get(location)

@@ -6,9 +6,10 @@ import re
 from typing import Final
 
 from shardforge.scheduler.yielding import takes_long
-from shardforge.sql.parse.constants import lift, trimmed
+from shardforge.sql.parse.constants import LITERALS_MAX, Value, lift, trimmed
 from shardforge.sql.parse.list_lengths import Lifted, gathered, gathered_parameters, padded
 from shardforge.sql.parse.literal_rows import is_long_change, marked
+from shardforge.sql.parse.repetitions import with_usual_counts
 from shardforge.sql.parse.statements import LONG_TEXT, Statement
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -34,6 +35,8 @@ class Request:
         """Whether its literals may become parameters."""
         self.gathers = lifts and not part
         """Whether its lists may become arrays. A part's may not, since its tree cannot be made from another text."""
+        self._is_read = False
+        self._found: tuple[str, tuple[Value, ...]] | None = None
 
     def _significant(self) -> str:
         """Return the text as keys have it: trimmed, and for a part without the name of its cursor."""
@@ -51,14 +54,22 @@ class Request:
             listed = gathered_parameters(text, self.types)
             if listed is not None:
                 return None if self._is_refused(session, listed, scope) else listed
-        found = lift(text) if self.lifts else None
+        found = self._literals(text) if self.lifts else None
         if found is None:
             return None
         lifted = gathered(found[0], found[1]) if self.gathers else Lifted(found[0], found[1])
         if lifted.lists and self._is_refused(session, lifted, scope):
             template, values = padded(found[0], found[1])
-            return Lifted(template, values)
+            return Lifted(template, values) if len(found[1]) <= LITERALS_MAX else None
         return lifted
+
+    def _literals(self, text: str) -> tuple[str, tuple[Value, ...]] | None:
+        """Return the template and values with all members of its lists. A miss asks thrice, and reads the text once."""
+        if not self._is_read:
+            found = lift(text)
+            self._found = with_usual_counts(found[0], found[1]) if found is not None and self.gathers else found
+            self._is_read = True
+        return self._found
 
     def _is_refused(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
         """Whether an earlier statement has shown that this template can have no shared plan."""
@@ -109,11 +120,11 @@ def _find_in(session: SessionState, request: Request, scope: object) -> Prepared
     if known is not None and session.is_fresh(known):
         # Comments often name the request that a statement serves, and monitoring must not show another one's.
         return known if known.text in text else known.for_statement(Statement(known.node, text), None)
+    if request.lifts and len(text) > LONG_TEXT:
+        takes_long()  # to try first and then start again would read the text twice
     if request.lifts and is_long_change(text):
-        if len(text) > LONG_TEXT:
-            takes_long()  # to try first and then start again would read its first rows twice
         short = marked(text)
-        if short is not None:
+        if short is not None and short.has_values:
             return values_plans.find(session, text, short, scope)
     lifted = request.lifted(session, scope)
     if lifted is None:

@@ -23,7 +23,7 @@ from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Node, Statement, Value, kinds, literals, parse
-from shardforge.sql.parse.constants import INT4, INT8, NUMERIC, STRING, filled
+from shardforge.sql.parse.constants import INT4, INT8, LITERALS_MAX, NUMERIC, STRING, filled
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.plan.constants import constant_calls
 from shardforge.sql.plan.paths.indexed import needed_literals
@@ -59,6 +59,8 @@ def prepare(
     lifted = request.lifted(session, scope)
     if lifted is None or rules_for(catalog, statement.node, path, replica=session.settings.replica) is not None:
         return None
+    if statement.marked is not None and not lifted.lists:  # its tree has no nodes for the literals of a long list
+        return None
     plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
     if plan is None and lifted.lists and (lifted := request.lifted(session, scope)) and not lifted.lists:  # padded
         plan = _shared_plan(session, request, Parameterization(statement, lifted, catalog, session.settings, path))
@@ -72,6 +74,10 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
     key = request.template_key(lifted, dependencies.scope)
     form = forms.get(key)
     if form is not None and form.kept is None and session.holds(form.dependencies):
+        return None
+    if form is None and len(lifted.values) > LITERALS_MAX:
+        # Binding it twice takes long, and a batch with NULLs or booleans among its values seldom comes again.
+        forms.put(key, Form((), dependencies))
         return None
     plan = None if form is None else form.plan_for(lifted)
     if plan is not None and session.is_fresh(plan.prepared):

@@ -144,7 +144,7 @@ def _miss(session: SessionState, request: Request, statement: Statement, scope: 
     former: Dependencies | None = None
     if known := cache.plans.get(key):
         former = known.dependencies
-    elif statement.marked is None and (lifted := request.lifted(session, scope)):
+    elif not _has_long_values(statement) and (lifted := request.lifted(session, scope)):
         key = request.template_key(lifted, scope)
         if form := cache.forms.get(key):
             plan = form.plan_for(lifted)
@@ -160,15 +160,19 @@ def _plan_and_store(
     session: SessionState, request: Request, statement: Statement, catalog: RecordingCatalog, path: tuple[str, ...]
 ) -> Prepared:
     prepared = None
-    if statement.marked is None:
+    if not _has_long_values(statement):
         prepared = parameterize.prepare(session, request, statement, catalog, path)
-    elif request.lifts:
+    elif request.lifts and statement.marked:
         prepared = values_plans.prepare(session, statement, statement.marked, catalog, path)
     if prepared is None:
         prepared = prepare_statement(statement, request.types, catalog, session.settings, path)
         prepared.part = request.part
         session.instance.plans.plans.put(request.text_key(catalog.dependencies.scope), prepared)
     return prepared
+
+
+def _has_long_values(statement: Statement) -> bool:
+    return statement.marked is not None and statement.marked.has_values
 
 
 def _counted(

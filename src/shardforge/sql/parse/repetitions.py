@@ -1,0 +1,65 @@
+"""Gives the repeated parts of a template the usual counts, so that batches of different sizes share a plan. PURE.
+
+    CASE WHEN id = 4 THEN 'a' WHEN id = 7 THEN 'b' ... END
+    (a, b) IN ((4, 1), (7, 2), ...)
+    (a = 4 AND b = 1) OR (a = 7 AND b = 2) OR ...
+
+The last part is repeated up to a power of two, which changes no answer. A part has only names, literals and equalities.
+The part before it has a literal, after which no comment or quote begins. So the last part is no part of either.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.sql.parse.constants import Value
+
+PARTS_MIN: Final = 16
+"""Fewer parts stay as they are, because there are few such counts."""
+
+_WORD: Final = r'(?:\w++|"[^"\0]++")'
+_NAME: Final = rf"{_WORD}(?:\.{_WORD})*"
+_LITERAL: Final = r"\0.(?:::\w++)?"
+_EQUALITY: Final = rf"{_NAME} \s*+ = \s*+ {_LITERAL}"
+_CONDITION: Final = rf"(?: {_EQUALITY} | \( {_EQUALITY} (?: \s++ and \s++ {_EQUALITY} )* \) )"
+_ARM: Final = rf"\s++ when \s++ (?: {_CONDITION} | {_LITERAL} ) \s++ then \s++ {_LITERAL}"
+_ROW: Final = rf"\( {_LITERAL} (?: ,\s*+ {_LITERAL} )+ \)"
+_FORMS: Final = (
+    (rf"\b case (?: \s++ (?!when\b) {_NAME} )?", _ARM, r"\s++ (?:else|end) \b"),
+    (rf"\b in \s*+ \( {_ROW}", rf",\s*+ {_ROW}", r"\)"),
+    ("", rf"\s or \s++ {_CONDITION}", r"\) | \Z | \s++ (?:order|limit) \b"),
+)
+"""What comes before the parts, a part, and what shows that the last part has ended."""
+_REPEATED: Final = [
+    # The end is optional here. Otherwise a run without one would be read again from each of its parts.
+    re.compile(
+        rf"{before} (?P<run> (?P<part> {part} ) (?-i: (?P=part)* ) ) (?P<end> (?= {end} ) )?",
+        re.VERBOSE | re.IGNORECASE | re.ASCII,
+    )
+    for before, part, end in _FORMS
+]
+
+
+def with_usual_counts(template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
+    """The template and the values of an equivalent statement."""
+    for pattern in _REPEATED if len(values) >= PARTS_MIN else ():
+        template, values = _padded(pattern, template, values)
+    return template, values
+
+
+def _padded(pattern: re.Pattern[str], template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
+    pieces: list[str] = []
+    made: list[Value] = []
+    done = taken = 0
+    for found in pattern.finditer(template):
+        part = found["part"]
+        count = len(found["run"]) // len(part)
+        if count < PARTS_MIN or found["end"] is None:
+            continue
+        missing = (1 << (count - 1).bit_length()) - count
+        upto = taken + template.count("\0", done, found.end())
+        made += values[taken:upto] + values[upto - part.count("\0") : upto] * missing
+        pieces += [template[done : found.end()], part * missing]
+        done, taken = found.end(), upto
+    return ("".join([*pieces, template[done:]]), (*made, *values[taken:])) if pieces else (template, values)
