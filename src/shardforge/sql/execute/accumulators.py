@@ -21,11 +21,12 @@ from shardforge.sql.execute.context import Account, Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.execute.operators.sorting import order_key
 from shardforge.sql.execute.ordering import sort_by_first
-from shardforge.sql.execute.rows import has_effects, is_narrow, values_function
+from shardforge.sql.execute.rows import is_narrow, values_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.functions.aggregates.ordered_set import OrderedSet, hypothetical_set, ordered_set
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in
+from shardforge.sql.plan.lazy import is_delicate
 from shardforge.sql.types.collation.values import Order
 from shardforge.sql.types.registry import format_type, sort_key
 
@@ -82,8 +83,8 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
     if call.filter is None:
         quick = _by_row(call, found, layout)
     else:
-        # Calls with side effects have to take turns, row by row.
-        inner = None if has_effects((call.filter, call.args)) else _by_row(replace(call, filter=None), found, layout)
+        # Subqueries and calls that may have side effects take turns, row by row.
+        inner = None if is_delicate((call.filter, call.args)) else _by_row(replace(call, filter=None), found, layout)
         quick = None if inner is None else _Filtered(inner, call.filter, layout)
     if quick is not None:
         return quick

@@ -22,6 +22,7 @@ from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, once_for_run
 from shardforge.sql.execute.expressions.dependence import Dependence
 from shardforge.sql.plan.comparisons import EQUAL, strategy_of, without_relabel
+from shardforge.sql.plan.lazy import is_delicate
 
 CONDITIONS_MIN: Final = 8
 """Fewer conditions are tried in less time than a dictionary is made."""
@@ -88,10 +89,8 @@ def _sides(condition: Expression) -> tuple[list[Expression], list[Expression]] |
 
 def _are_steady(subjects: list[Expression]) -> bool:
     """Whether nobody can tell that each is evaluated exactly once. An AND may never get to its later parts."""
-    calls = (node for node in walk.nodes(subjects[0]) if isinstance(node, tree.Call))
-    if any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls):
-        return False
-    return all(isinstance(without_relabel(subject), tree.ColumnRef) for subject in subjects[1:])
+    first, *later = subjects
+    return not is_delicate(first) and all(isinstance(without_relabel(one), tree.ColumnRef) for one in later)
 
 
 def _keys_function(given: list[list[Expression]]) -> Function:
