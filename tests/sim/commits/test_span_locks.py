@@ -110,6 +110,7 @@ async def lone_changes_wait_for_spans_and_then_share_an_entry(cluster, large, ot
 
 async def a_row_that_was_locked_before_stays_its_holders(cluster, large, other) -> None:
     await other.run("BEGIN", "SELECT FROM t WHERE id = 40 FOR UPDATE", "SELECT FROM t WHERE id = 4 FOR UPDATE")
+    await other.run("SAVEPOINT s", "DELETE FROM t WHERE id = 40", "ROLLBACK TO s")  # so it has to ask for the row again
     await escalated(cluster, large, f"{LOCK} SKIP LOCKED", NEXT)
     assert await other.outcome("UPDATE t SET n = n + 1 WHERE id BETWEEN 39 AND 41") == "ok"
     waiting = large.start("UPDATE t SET n = n + 10 WHERE id = 40", "COMMIT")
