@@ -67,7 +67,7 @@ def first_true(conditions: Sequence[Expression], layout: Layout) -> Function | N
         if None not in key and not keys.with_nulls:
             return NONE_TRUE
         others = chain(each(keys.with_nulls), each(keys.places) if None in key else ())
-        return UNKNOWN if any(_may_equal(key, other) for other in others) else NONE_TRUE
+        return UNKNOWN if any(may_equal(key, other) for other in others) else NONE_TRUE
 
     return find
 
@@ -112,6 +112,6 @@ def _keys_function(given: list[list[Expression]]) -> Function:
     return common_forms.constant(keys((), None))
 
 
-def _may_equal(one: _Key, other: _Key) -> bool:
+def may_equal(one: _Key, other: _Key) -> bool:
     """Whether no two values tell the keys apart."""
     return all(ours is None or theirs is None or ours == theirs for ours, theirs in zip(one, other, strict=True))

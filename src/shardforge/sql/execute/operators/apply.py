@@ -28,6 +28,7 @@ from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
+from shardforge.sql.execute.expressions.keyed import may_equal
 from shardforge.sql.execute.operators.basic import Operator, spooled
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.read_ahead import ReadAhead
@@ -146,7 +147,7 @@ class _Subquery:
                 rows = found.with_nulls
             elif len(key) == 1 and rows:
                 return None
-            return None if any(_may_equal(key, other) for other in each(rows)) else not use_or
+            return None if any(may_equal(key, other) for other in each(rows)) else not use_or
         assert self._test is not None, "ANY and ALL have a test"
         return quantified(self._test, row, rows, run, use_or=use_or)
 
@@ -364,11 +365,6 @@ def _has_room(results: dict[tuple[Any, ...], Any], found: Any, run: Run) -> bool
             return False
         run.account.keep(found.rows)
     return True
-
-
-def _may_equal(one: Row, other: Row) -> bool:
-    """Whether no two values tell the rows apart."""
-    return all(ours is None or theirs is None or ours == theirs for ours, theirs in zip(one, other, strict=True))
 
 
 def _exactly(value: Any) -> Any:
