@@ -19,5 +19,5 @@ def shared_memory(processes: int) -> list[dict[str, Any]]:
 
 
 def is_spared(node: Node, processes: int) -> bool:
-    """Whether a node gets no clients, because it is the controller on a large machine."""
-    return node.controller is not None and processes >= RESERVING_PROCESSES
+    """Whether a node gets no clients, because it is the first process of a large machine."""
+    return node.machine is None and processes >= RESERVING_PROCESSES

@@ -141,9 +141,8 @@ class Child:
         return NO_ROOM if self._node.sessions.refusal() else self._server.client_count()
 
     def _is_spared(self) -> bool:
-        """Whether this is the controller on a large machine, where all processes wait for its timestamps."""
-        node = self._node
-        return node.controller is not None and node.config.cluster.processes_used >= RESERVING_PROCESSES
+        """Whether the machine is large. All its processes wait for the snapshots that this one gives or fetches."""
+        return self._node.config.cluster.processes_used >= RESERVING_PROCESSES
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work, name="machine")

@@ -15,7 +15,7 @@ from shardforge.config.memory import apportioned
 RESERVING_PROCESSES = 6
 """A machine with this many processes reserves its first one for the controller's work.
 
-All processes ask the controller for timestamps. A smaller machine would lose too large a part of its cores to that.
+All processes wait for the timestamps that it gives or fetches. A smaller machine cannot spare a core for that.
 """
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
