@@ -16,12 +16,14 @@ from shardforge.shard.calls.messages import Allocate, ReadKeys, RunQuery, ScanSp
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.machine import WRITE_BYTES
+from shardforge.shard.sharing.commit_ends import BUSY_COMMITS
 from shardforge.shard.sharing.loans import LOAN_SECONDS
 from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PERIOD_LOOKS
+from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
 from shardforge.versions import OLDEST
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, Stage, play
-from tests.sim.scenes import SceneClient, now, until
+from tests.sim.scenes import Held, SceneClient, now, until
 
 PERIOD_SECONDS = PERIOD_LOOKS * LOOK_SECONDS
 SEEDS = max(4, int(os.environ.get("SIM_SEEDS", "100")) // 4)
@@ -74,6 +76,33 @@ def test_a_machine_asks_once_for_all_its_busy_processes(leader: int) -> None:
         await scene(s)
 
     play(with_a_row_apart, processes=3)
+
+
+async def held_commits(s: Stage, count: int) -> tuple[Held, list[asyncio.Task[str]]]:
+    """Begin so many commits that add 1 to `SCAN`. They stay pending until the leader hears from its followers."""
+    writers = [await s.cluster.session(1) for _ in range(count)]
+    for number, writer in enumerate(writers):
+        await writer.run("BEGIN", f"INSERT INTO t VALUES ({10 + number}, 1)")
+    held = s.cluster.hold(RAFT, to=1, count=None)
+    commits = [writer.start("COMMIT") for writer in writers]
+    await until(lambda: len(s.cluster[1].services.leaders.led[1].pending.commits) == count)
+    return held, commits
+
+
+@pytest.mark.parametrize(
+    ("count", "seconds", "calls"), [(BUSY_COMMITS, 0.02, 0), (BUSY_COMMITS - 1, 0.02, 1), (BUSY_COMMITS, 0.1, 1)]
+)
+def test_a_reader_watches_the_board_of_a_busy_leader_for_a_while(count: int, seconds: float, calls: int) -> None:
+    async def scene(s: Stage) -> None:
+        reader = await s.warm_reader(4)
+        held, commits = await held_commits(s, count)
+        counts, read = count_reading_calls(s), asyncio.create_task(reader.value(SCAN))
+        await asyncio.sleep(seconds)
+        held.release()
+        assert (await read, await asyncio.gather(*commits)) == (count, ["ok"] * count)
+        assert counts["ScanSpans", 4] == calls
+
+    play(scene)
 
 
 def test_a_lone_client_waits_for_one_round_trip() -> None:

@@ -201,6 +201,15 @@ class LeaderMirror(Mirror):
     def _note_removed(self, txn: int) -> None:
         self._pending.remove(txn)
 
+    def pending_below(self, timestamp: int) -> list[int]:
+        """Return the transactions of the small commits that hide keys at a timestamp, as of the last notes read."""
+        return self._pending.below(timestamp)
+
+    def has_pending(self, txns: Sequence[int]) -> bool:
+        """Read the notes, and return whether they have yet to tell the end of one of these commits."""
+        self.read_notes()
+        return self.is_usable and self._pending.has_any(txns)
+
     def knows(self, key: bytes, timestamp: int) -> bool:
         if not self._pending.is_empty:
             self.read_notes()  # a commit may have ended since

@@ -60,6 +60,14 @@ class PendingKeys:
                 else:
                     counts[key] -= 1
 
+    def below(self, timestamp: int) -> list[int]:
+        """Return the transactions whose listed keys may get a version at or before a timestamp."""
+        return [txn for txn, commit in self._listed.items() if commit[0] < timestamp]
+
+    def has_any(self, txns: Sequence[int]) -> bool:
+        """Whether one of these transactions still has listed keys."""
+        return any(txn in self._listed for txn in txns)
+
     def hides(self, key: bytes, timestamp: int) -> bool:
         """Whether a commit on a key may be missing for a reader at a timestamp."""
         return key in self._counts or self._hides_all(timestamp)

@@ -3,6 +3,7 @@
     copies          the one entry for transactions: snapshots, and copies that are ready for them
     snapshots       the controller's last timestamp, from shared memory or by one question for the whole machine
     read_indexes    fetches a follower's read index, and waits until that is applied
+    commit_ends     waits on a busy leader's board for the commits that hide a key
     mirrors         opens the replicas of other processes, and closes those that do not pay
     loans           the owner's side: it posts a replica's writes, pending commits and lease
     rounds          one question for all who have come before it leaves

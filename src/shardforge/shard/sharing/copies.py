@@ -11,10 +11,12 @@ from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, Snap
 from shardforge.shard.calls.messages import Done
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.client.client import Shard
+from shardforge.shard.copies.mirror import LeaderMirror
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.reads import read_index
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.oracle.authority import Authority, ControllerState
+from shardforge.shard.sharing.commit_ends import CommitEnds
 from shardforge.shard.sharing.loans import Loans
 from shardforge.shard.sharing.mirrors import Mirroring, Mirrors
 from shardforge.shard.sharing.read_indexes import ReadIndexes
@@ -42,6 +44,7 @@ class Copies:
         self._machine = machine = None if mirroring is None else mirroring.machine
         self._snapshots = SnapshotSource(client, oracle, clock, machine)
         self._indexes = ReadIndexes(client, oracle, calls, clock, tasks)
+        self._commit_ends = CommitEnds(clock, tasks)
         self._mirrors: Mirrors | None = None
         self._loans: Loans | None = None
         if mirroring is not None:
@@ -85,10 +88,12 @@ class Copies:
     # ---- copies ----------------------------------------------------------------------------------
 
     def prepare(self, shard: Shard, timestamp: int) -> Later[Done] | None:
-        """Begin to open a shard's copy for a timestamp. None means that it is open, or that the leader is quicker."""
+        """Begin to get what a shard's copy lacks at a timestamp. None: it lacks nothing, or the leader is quicker."""
         copy = shard.copy
         if copy is None:
             return None
+        if isinstance(copy, LeaderMirror):
+            return self._commit_ends.watch(copy, timestamp)
         copy.note_miss(self._clock.monotonic_ns())
         if not copy.lacks_proof(timestamp):
             return None
