@@ -59,21 +59,22 @@ class Measurement:
         if dumps:
             os.getppid()
         done, seconds = len(script.waits), world.now - began
+        traffic = [data for _, data in world.traffic]
         found = {
             "done": done,
             "a_second": round(done / seconds),
             "mean_ms": round(mean(script.waits) * 1e3, 3),
             **{name: round(total / done, 2) for name, total in (self._cluster.totals() - before).items()},
             "busiest": round(max(core.busy - busy[core] for core in world.cores) / seconds, 2),
-            "idlest": round(min(core.busy - busy[core] for core in world.cores) / seconds, 2),
-            "messages": _messages([data for _, data in world.traffic], done),
+            "cores_at_work": round(sum(core.busy - busy[core] for core in world.cores) / seconds, 1),
+            "messages": _messages(traffic, done),
         }
         if 0 < script.reading_share < 1:
             leaders = self._cluster.leaders()
             received = [data for core, data in world.traffic if core in leaders]
             found["busiest_leader"] = round(max(core.busy - busy[core] for core in leaders) / seconds, 2)
             found["to_leaders"] = _messages(received, done)
-            found["to_leaders_for_reading"] = round(_for_reading(received) / (done * script.reading_share), 3)
+            found["to_leaders_for_reading"] = round(_for_reading(received, traffic) / (done * script.reading_share), 3)
         world.run_until(lambda: all(client.idle for client in clients))
         return found
 
@@ -86,13 +87,12 @@ def _messages(traffic: Sequence[bytes], done: int) -> Metrics:
     return {kind: round(total / done, 2) for kind, total in kinds_of(traffic).most_common() if total > done / 200}
 
 
-def _for_reading(traffic: Sequence[bytes]) -> int:
-    """The messages that readers may have caused. Those for the reads of writing transactions count too."""
+def _for_reading(to_leaders: Sequence[bytes], traffic: Sequence[bytes]) -> int:
     if not traffic:
         return 0
-    from bench.cores.traffic import NOT_FOR_READING, kinds_of
+    from bench.cores.traffic import for_reading
 
-    return sum(total for kind, total in kinds_of(traffic).items() if kind not in NOT_FOR_READING)
+    return for_reading(to_leaders, traffic)
 
 
 def medians(rounds: Sequence[Metrics]) -> Metrics:

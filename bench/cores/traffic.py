@@ -6,22 +6,38 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from shardforge.raft.messages import Message
 from shardforge.server.peer import frames
 from shardforge.shard.transport import wire
 
 _KEYS: Final = {"Allocate": "Draw", "Prewrite": "Mark", "OnePhaseCommit": "CommitAll"}
 """These calls keep their former names in the output, so that it can be compared between releases."""
 
-NOT_FOR_READING: Final = frozenset(
-    {"LockRow", "LockFree", "LockNext", "Unlock", "CommitAll", "Mark", "Decide", "Finish", "ChangeRow", "Reserve"}
+_NOT_FOR_READING: Final = frozenset(
+    {"LockRow", "LockFree", "LockEach", "LockNext", "Unlock", "ChangeRow", "Reserve", "catalog.sequence"}
+    | {"CommitAll", "Mark", "Check", "Decide", "Finish", "append", "append_response"}
     | {"probe", "Renew", "heartbeat", "heartbeat_response"}
 )
-"""Writers and timers send these. Raft's appends and their answers are left out, because a read index may cause them."""
+"""Only writers and timers cause these. All other kinds count for readers, so that a new one cannot hide."""
 
 
 def kinds_of(traffic: Iterable[bytes]) -> Counter[str]:
     """The calls, without their answers, and Raft's messages."""
     return Counter(_KEYS.get(name, name) for data in traffic for name in _names(data))
+
+
+def for_reading(to_leaders: Iterable[bytes], traffic: Iterable[bytes]) -> int:
+    """How many of the leaders' messages readers may have caused. The reads of writing transactions count too.
+
+    A read index makes the leader tell a follower what is committed, and the follower answers that.
+    """
+    calls = sum(total for kind, total in kinds_of(to_leaders).items() if kind not in _NOT_FOR_READING)
+    return calls + kinds_of(traffic)["empty_append"]
+
+
+def _raft_name(message: Message) -> str:
+    name = message.kind.name.lower()
+    return "empty_append" if name == "append" and not message.entries else name
 
 
 def _names(data: bytes) -> Iterator[str]:
@@ -31,5 +47,5 @@ def _names(data: bytes) -> Iterator[str]:
             yield type(wire.decode(body, wire.CALLS)[4]).__name__ if method == b"shard" else method.decode()
         elif kind == frames.FRAME:
             frame = wire.decode_frame(payload)
-            yield from (message.kind.name.lower() for _, message in frame.raft)
+            yield from (_raft_name(message) for _, message in frame.raft)
             yield from (type(envelope[4]).__name__ for envelope in frame.calls)

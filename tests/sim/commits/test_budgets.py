@@ -9,8 +9,9 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -54,8 +55,8 @@ SLOW = {
 }
 
 
-def excesses(cluster: str, budgets: dict[str, Budget], length: float) -> list[str]:
-    options = ["--fixed-prices", f"--length={length}", f"--loads={','.join(budgets)}", "--clusters", *cluster.split()]
+def measured(cluster: str, loads: Iterable[str], length: float) -> dict[str, dict[str, Any]]:
+    options = ["--fixed-prices", f"--length={length}", f"--loads={','.join(loads)}", "--clusters", *cluster.split()]
     output = subprocess.check_output(
         [sys.executable, "-m", "bench.cores", *options],
         cwd=Path(__file__).parents[3],
@@ -63,7 +64,11 @@ def excesses(cluster: str, budgets: dict[str, Budget], length: float) -> list[st
         text=True,
     )
     print(output)
-    lines = {line["load"]: line for line in map(json.loads, output.splitlines())}
+    return {line["load"]: line for line in map(json.loads, output.splitlines())}
+
+
+def excesses(cluster: str, budgets: dict[str, Budget], length: float) -> list[str]:
+    lines = measured(cluster, budgets, length)
     found = []
     for load, budget in budgets.items():
         counts = {"tasks": 0, "allocations": lines[load]["messages"].get("Draw", 0)} | lines[load]
@@ -83,3 +88,10 @@ def test_one_machine_keeps_its_budgets(cluster: str) -> None:
 @pytest.mark.parametrize("cluster", SLOW)
 def test_tenants_more_shards_and_more_nodes_keep_their_budgets(cluster: str) -> None:
     assert excesses(cluster, SLOW[cluster], length=1) == []
+
+
+@pytest.mark.slow
+def test_a_saturated_leader_gets_one_message_for_ten_transactions_that_only_read() -> None:
+    line = measured("3x4:1", ["application"], length=0.3)["application"]
+    assert line["busiest_leader"] > 0.95
+    assert line["to_leaders_for_reading"] <= 0.1
