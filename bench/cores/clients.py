@@ -65,7 +65,7 @@ class _Kind:
     def __init__(self, script: str, names: Iterator[int]) -> None:
         text = text_of(script)
         named = {b"P%d\0" % next(names): line for line in text.splitlines() if not line.startswith("\\")}
-        ranges = re.findall(r"set (\w+) random\w*\((\d+), (\d+)(?:, (\d+))?\)", text)
+        ranges = re.findall(r"set (\w+) random\w*\((-?\d+), (\d+)(?:, (\d+))?\)", text)
         self._ranges = {name: (int(low), int(high), int(skew or 0)) for name, low, high, skew in ranges}
         self._variables = {name: re.findall(r":(\w+)", line) for name, line in named.items()}
         self.parse = b"".join(_packet(b"P", name + _with_parameters(line) + bytes(3)) for name, line in named.items())
