@@ -51,6 +51,8 @@ RAISE = "UPDATE cells SET n = $2 WHERE id = $1 AND n < $2"
 """A write without an answer may come after a later one, and then does nothing."""
 BURST_READS = 20
 """So many reads in a row open a mirror."""
+PAUSE_SECONDS = 0.03
+"""Short pauses let commits follow one another while a snapshot or a read index is on its way."""
 SESSIONS_AT_ONCE = 4
 IDLE_SESSIONS_MAX = 10
 PATIENCE_SECONDS = 150.0
@@ -156,7 +158,7 @@ class FreshReads:
                 await connection.execute(statement)
 
         await self.sessions.insist(self._nodes[0], create)
-        pause = 0.1 * len(self._nodes)  # the cluster's load does not grow with its size
+        pause = PAUSE_SECONDS * len(self._nodes)  # the cluster's load does not grow with its size
         for node in self._nodes:
             self._running.append(self._tasks.create_task(self._repeat(partial(self._read_much, node), 2 * pause)))
             self._running.append(self._tasks.create_task(self._repeat(partial(self._write, node), pause / 2)))

@@ -48,6 +48,7 @@ LONG_STOP_ROUNDS = 12
 CALM_SECONDS = 1.5
 DATA_SHARDS_MAX = 3
 """From here on, shards are merged and not split. With many, none would be read often enough for a mirror."""
+ENGINE_WORK = r'"time_micros": (\d+).* "event": "(flush|compaction)_finished"'
 ROLES = ("an owner", "a reader", "a first process", "a leader", "the controller")
 
 
@@ -207,10 +208,14 @@ def _start(cluster: ClusterProcesses, machines: int, each: int) -> list[Process]
     ]
 
 
-def _engine_work(folder: Path) -> Counter[str]:
-    """The flushes and compactions that RocksDB's remaining messages tell of."""
-    texts = [file.read_text(errors="replace") for file in folder.glob("**/shards/*/data/LOG*")]
-    return Counter(re.findall(r'"event": "(flush|compaction)_finished"', "".join(texts)))
+def _engine_work(folder: Path) -> set[tuple[str, str]]:
+    """The time and the kind of each flush and compaction that RocksDB's present messages tell of."""
+    found = set()
+    for shards in (*folder.glob("*/data/shards"), *folder.glob("*/data/process_*/shards")):
+        with suppress(FileNotFoundError):  # a replica has just been removed
+            for file in shards.glob("*/data/LOG*"):
+                found.update(re.findall(ENGINE_WORK, file.read_text(errors="replace")))
+    return found
 
 
 async def _rounds(
@@ -221,15 +226,18 @@ async def _rounds(
         chaos = ProcessChaos(cluster, members, clients, choice)
         await clients.begin()
         await chaos.calm()
-        besides = list(chaos.besides)
+        await chaos.besides["a split"]()  # so that commits span shards from the first round on
+        await chaos.calm()
+        besides, work = list(chaos.besides), set()
         for number, fault in enumerate(faults):
             print(f"round {number + 1}: {await chaos.round(fault, besides[number % len(besides)])}", flush=True)
+            work |= await asyncio.to_thread(_engine_work, cluster.folder)
         clients.end()
     clients.sessions.close()
     assert chaos.mirrors.certain, "no mirror was read"
     print(f"no read was stale, and mirrors have answered at least {chaos.mirrors.certain} reads of rows and spans")
     print(f"clients: {dict(sorted(clients.done.items()))}\ntheir errors: {dict(clients.sessions.errors)}")
-    print(f"beside them: {dict(chaos.done + _engine_work(cluster.folder))}")
+    print(f"beside them: {dict(chaos.done)}, and in the engines {dict(Counter(kind for _, kind in work))}")
 
 
 def run(folder: Path, *, machines: int, each: int, faults: Sequence[str], seed: int) -> None:
