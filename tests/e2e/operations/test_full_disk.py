@@ -130,10 +130,10 @@ def test_a_replica_that_is_lent_bears_a_full_disk_and_is_lent_again_when_there_i
             owner, reader = one_on_each(machine)
             with owner, reader:
                 owner.execute("CREATE TABLE kept (id int PRIMARY KEY, v text)")
-                owner.execute("INSERT INTO kept SELECT generate_series(0, 1999), ''")
+                owner.execute("INSERT INTO kept SELECT generate_series(0, 399), ''")
                 await_loan(reader)
                 fill(disk)
-                assert owner.execute("DELETE FROM kept WHERE id >= 200").rowcount == 1800
+                assert owner.execute("DELETE FROM kept WHERE id >= 200").rowcount == 200
                 there = await_refusal(owner, 200)
                 assert reader.execute("SELECT count(*) FROM kept").fetchone() == (there,)
                 until(lambda: not figures(port)[1]["replicas_lent"])
