@@ -103,7 +103,7 @@ def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
 
 
 def test_a_replica_that_is_repaired_while_its_shard_grows_holds_what_the_others_do() -> None:
-    report = simulate(21, minutes=0.05, workload="counter", faults=("damage", "merge"))
+    report = simulate(22, minutes=0.05, workload="counter", faults=("damage", "merge"))
     assert report.merges
     assert report.damages
     assert not report.violations
