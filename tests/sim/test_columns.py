@@ -28,7 +28,7 @@ def one_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     begin = Incarnation.begin
 
     def begun(services, *others):
-        return begin(services, *others[:-1], FIRST if services.host.node == FURTHER else None)
+        return begin(services, *others[:-2], FIRST if services.host.node == FURTHER else None, others[-1])
 
     monkeypatch.setattr(Incarnation, "begin", begun)
     monkeypatch.setattr(change_watcher, "HINTS_MAX", ROWS // 2)

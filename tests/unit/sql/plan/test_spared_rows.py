@@ -81,7 +81,7 @@ async def test_a_text_search_parses_its_rows_again_only_where_the_index_cannot_t
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     parsed: list[str] = []
-    lexemes = functions.lexemes
+    words = functions.words
     async with running_node() as node:
         session = session_of(node)
         await run_script(
@@ -91,7 +91,7 @@ async def test_a_text_search_parses_its_rows_again_only_where_the_index_cannot_t
             INSERT INTO t VALUES (1, 'cats'), (2, 'cat dog'), (3, 'dog'), (4, 'dog cat'), (5, 'cat'), (6, 'cat');
             BEGIN; UPDATE t SET body = 'bird' WHERE id = 5; DELETE FROM t WHERE id = 6""",
         )
-        monkeypatch.setattr(functions, "lexemes", lambda config, text: parsed.append(text) or lexemes(config, text))
+        monkeypatch.setattr(functions, "words", lambda config, text: parsed.append(text) or words(config, text))
         for query, (expected, is_checked) in SEARCHES.items():
             parsed.clear()
             rows = await run(session, f"SELECT id FROM t WHERE to_tsvector('english', body) @@ '{query}' ORDER BY 1")
