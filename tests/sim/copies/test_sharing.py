@@ -7,6 +7,7 @@ import gc
 import os
 import weakref
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 
@@ -18,7 +19,7 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.machine import WRITE_BYTES
 from shardforge.shard.sharing.commit_ends import BUSY_COMMITS
 from shardforge.shard.sharing.loans import LOAN_SECONDS
-from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PERIOD_LOOKS
+from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PERIOD_LOOKS, UNWANTED_SECONDS
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
 from shardforge.versions import OLDEST
@@ -214,6 +215,18 @@ def test_a_mirror_that_mostly_follows_writes_stays_closed() -> None:
         assert s.copy_at(2) is None
 
     play(scene, machines=1)
+
+
+def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> None:
+    async def scene(s: Stage) -> None:
+        await s.warm_reader(2)
+        with patch.object(s.copy_at(2).engine, "usage", side_effect=KeyError("a mistake")):
+            await until(lambda: s.copy_at(2) is None)
+        await asyncio.sleep(UNWANTED_SECONDS)
+        assert await (await s.warm_reader(2)).value(SCAN) == 0
+
+    with pytest.raises(RuntimeError, match="the mirror of shard 1 has ended on an internal error"):
+        play(scene, machines=1)
 
 
 @pytest.mark.interpreted

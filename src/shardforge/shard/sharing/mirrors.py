@@ -107,8 +107,10 @@ class Mirrors:
                 pause = UNWANTED_SECONDS
         except (DatabaseError, OSError) as error:
             log.debug("shard %d has no mirror here: %s", shard.id, error)
-        finally:
-            self._places += 1
+        except Exception:  # the shard must still get another mirror later
+            log.exception("the mirror of shard %d has ended on an internal error", shard.id)
+            pause = UNWANTED_SECONDS
+        self._places += 1
         await self._clock.sleep(pause)
         self._busy.discard(shard)
 
