@@ -17,7 +17,7 @@ from shardforge.shard.copies.pending_keys import KEYS_MAX, PendingKeys
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.sharing import loans
-from shardforge.shard.sharing.read_indexes import READ_INDEX, ReadIndexes
+from shardforge.shard.sharing.read_indexes import READ_INDEX
 from shardforge.shard.sharing.rounds import Rounds
 from shardforge.shard.sharing.snapshots import SNAPSHOT as PASSED_ON
 from shardforge.sim.network import RAFT
@@ -303,7 +303,7 @@ GUARDS = {
     ),
     "no copy is proven beyond what its process has heard": (
         the_owner_answers_with_a_later_read_index,
-        partial(mutated, ReadIndexes._round, "self._oracle.hear(offer.timestamp)", "pass"),
+        partial(mutated, Copy.offer, "hear(index.timestamp)", "pass"),
     ),
     "a loan ends before a split": (
         the_shard_is_split_under_a_snapshot,

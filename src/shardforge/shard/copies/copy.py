@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Callable
 from typing import Final
 
 from shardforge.ids import NodeId
@@ -86,11 +87,12 @@ class Copy(VersionReader):
         if now_ns - self._missed_since_ns >= HIDING_NS:
             self._proven, self.reached, self._missed_since_ns = 0, None, 0
 
-    def offer(self, index: ReadIndex) -> None:
+    def offer(self, index: ReadIndex, hear: Callable[[int], None]) -> None:
         """Note a read index, if it tells more than the last one. While nobody commits, the timestamp stays.
 
-        The process must have heard of its timestamp. A query without a snapshot scans just above the last one heard.
+        `hear` is that of the process's oracle.
         """
+        hear(index.timestamp)  # a query without a snapshot scans just above the last one heard, and must fail here
         offers = self._offers
         last = offers[-1] if offers else self.reached
         if last is None or (index.timestamp, len(last.running)) > (last.timestamp, len(index.running)):

@@ -110,14 +110,13 @@ class ReadIndexes:
         try:
             if isinstance(copy, OwnCopy):
                 offer = offer or await shard.ask(AskReadIndex(timestamp, copy.owner))
-                copy.offer(offer)
+                copy.offer(offer, self._oracle.hear)
                 await _applied(copy.machine, offer.index)
             elif offer is None:
                 asked = shard.descriptor.span.start, shard.tenure, timestamp
                 method = READ_INDEX._replace(seconds=OWNER_SECONDS + self.client.distance_seconds(shard.node))
                 offer = await self._calls.to(copy.owner, method, asked)
-                self._oracle.hear(offer.timestamp)  # the owner's may be later than the one that was asked for
-                copy.offer(offer)
+                copy.offer(offer, self._oracle.hear)
             else:
                 await self._calls.to(copy.owner, APPLIED, (shard.id, offer.index))
         except DatabaseError:

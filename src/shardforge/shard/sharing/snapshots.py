@@ -150,7 +150,7 @@ class SnapshotSource:
                 if shard.copy is not None and shard.id in outcome.indexes:
                     tenure, index = outcome.indexes[shard.id]
                     if tenure == shard.tenure:  # another process may have asked under a later one, after a split
-                        shard.copy.offer(index)
+                        shard.copy.offer(index, self._oracle.hear)
         reply(outcome)
 
     # ---- the first process's side ----------------------------------------------------------------
