@@ -27,7 +27,8 @@ _ARM: Final = rf"\s++ when \s++ (?: {_CONDITION} | {_LITERAL} ) \s++ then \s++ {
 _ROW: Final = rf"\( {_LITERAL} (?: ,\s*+ {_LITERAL} )+ \)"
 _FORMS: Final = (
     (rf"\b case (?: \s++ (?!when\b) {_NAME} )?", _ARM, r"\s++ (?:else|end) \b"),
-    (rf"\b in \s*+ \( {_ROW}", rf",\s*+ {_ROW}", r"\)"),
+    # With a line break behind it, IN could be the end of a comment, and the rows could be a function's arguments.
+    (rf'[\w")] \s++ in \ *+ \( {_ROW}', rf",\s*+ {_ROW}", r"\)"),
     ("", rf"\s or \s++ {_CONDITION}", r"\) | \Z | \s++ (?:order|limit) \b"),
 )
 """What comes before the parts, a part, and what shows that the last part has ended."""

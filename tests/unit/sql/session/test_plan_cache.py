@@ -292,10 +292,11 @@ async def test_batches_of_about_one_size_share_a_plan(form, least):
         (f"CASE {_listed(range(29), 'WHEN f() = {} THEN 1', ' ')} END", ""),
         (f"(a, b) IN ({_listed(range(30), '({}, 1)')}) AND 5", ", (29, 1)"),
         (f"VALUES {_listed(range(30), '({}, 1)')}", ""),
+        *[(f"{call}({_listed(range(30), '({}, 1)')})", "") for call in ("concat -- put in\n", "s.in", "éin")],
         (f"7 AND ({_listed(range(30), 'a = {}', ' OR ')})", " OR a = 29"),
         (f"{_listed(range(30), 'a = {}', ' OR ')} AND b", ""),
     ],
-    ids=range(9),
+    ids=range(12),
 )
 def test_only_whole_parts_are_repeated(text, last):
     assert filled(*with_usual_counts(*lift(text))) == text.replace(last, last * 4)
