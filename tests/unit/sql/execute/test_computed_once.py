@@ -38,6 +38,8 @@ async def test_a_setting_that_changes_amid_a_run_is_seen() -> None:
     async with running_node() as node:
         query = "SELECT set_config('a.b', g::text, true), current_setting('a.b')::int FROM generate_series(1, 3) g"
         assert await run(session_of(node), query) == [("1", 1), ("2", 2), ("3", 3)]
+        query = "SELECT current_setting('a.new', true), set_config('a.new', '', true) FROM generate_series(1, 2)"
+        assert await run(session_of(node), query) == [(None, ""), ("", "")]
 
 
 async def test_each_run_and_each_outer_row_has_its_own_values() -> None:

@@ -273,6 +273,7 @@ class Settings:
         if name not in self._session and "." in name:
             check_custom_name(name)
             self._session[name] = self._current[name] = ""
+            self.version += 1
 
     def check_stored(self, name: str, value: str) -> None:
         """See `parameters.check_stored`."""
