@@ -16,7 +16,7 @@ from shardforge.shard.calls.messages import LockFree, LockRow, Unlock
 from shardforge.shard.leader import locking
 from shardforge.txn.row_locks import RowLocks
 from shardforge.versions import ClusterVersion
-from tests.sim.mutation import mutated
+from tests.sim.remote.mutants import noticing
 from tests.sim.scenes import Cluster, SceneClient, run_scene
 
 SCHEMA = (
@@ -280,12 +280,7 @@ def test_it_holds_where_entries_and_rows_lie_in_different_shards(scene) -> None:
     run_scene(scene, shards=5)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize("scene", MUTANTS)
-def test_a_broken_build_is_noticed(scene) -> None:
-    with mutated(*MUTANTS[scene]), pytest.raises(AssertionError):
-        run_scene(scene, shards=1)
+test_a_broken_build_is_noticed = noticing(MUTANTS)
 
 
 # ---- random transactions -------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from shardforge.shard.calls.messages import LockNext, ScanSpans
 from shardforge.shard.leader import locking, reads
 from shardforge.txn import statement_locks
 from shardforge.txn.row_locks import RowLocks
-from tests.sim.mutation import mutated
+from tests.sim.remote.mutants import noticing
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene
 
 TRIP_SECONDS = 0.04
@@ -178,12 +178,7 @@ def test_a_scene_holds(scene) -> None:
     run_scene(scene, shards=1)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize("scene", MUTANTS)
-def test_a_broken_build_is_noticed(scene) -> None:
-    with mutated(*MUTANTS[scene]), pytest.raises(AssertionError):
-        run_scene(scene, shards=1)
+test_a_broken_build_is_noticed = noticing(MUTANTS)
 
 
 def test_a_scan_asks_its_shards_at_once_and_waits_only_for_those_that_it_reaches() -> None:
