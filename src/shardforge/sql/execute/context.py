@@ -338,11 +338,11 @@ class Run:
                 self.after = WorkQueue(self.spools)
             self.after.add(task, items, alone=alone)
 
-    def put(self, key: bytes, value: bytes, *, blind: bool = False) -> None:
-        """Write a key."""
+    def put(self, key: bytes, value: bytes) -> None:
+        """Write a key that is locked."""
         if self.written is not None:
             self.written.add(key)
-        self.transaction.put(key, value, blind=blind)
+        self.transaction.put(key, value)
 
     def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write or delete keys that are locked, or that need no lock."""
@@ -350,11 +350,11 @@ class Run:
             self.written.update([key for key, _ in writes])
         self.transaction.put_all(writes)
 
-    def delete(self, key: bytes, *, blind: bool = False) -> None:
-        """Delete a key."""
+    def delete(self, key: bytes) -> None:
+        """Delete a key that is locked."""
         if self.written is not None:
             self.written.add(key)
-        self.transaction.delete(key, blind=blind)
+        self.transaction.delete(key)
 
     async def finish(self) -> None:
         """The end of the statement: its writes can be seen, and what waits for that is done until nothing is left."""
