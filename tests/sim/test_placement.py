@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.cluster import usage
+from shardforge.cluster import usage, work
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
@@ -84,6 +84,7 @@ def test_the_only_shard_follows_the_controller() -> None:
 @pytest.mark.interpreted
 def test_a_busy_leader_gives_half_away_until_the_load_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(splits, "FIRST_BUSY_TICKS", 2)
+    monkeypatch.setattr(work, "BUSY_LOAD_MIN", usage.LOAD_MIN)
 
     async def scene(cluster: Cluster) -> None:
         client = await filled(cluster, 2)

@@ -15,7 +15,7 @@ from shardforge.ids import NodeId, ShardId
 BUSY = 0.7
 """A process is busy if it is idle for less than the rest of its time."""
 LOAD_MIN = 50.0
-"""Fewer requests a second are not what keeps a process busy, and make nobody a shard's user."""
+"""Fewer requests a second are too few to compare shards by, and make nobody a shard's user."""
 SMOOTHING_SECONDS = 3.0
 STEADY_SHARE = 0.25
 """The load is steady while its measurements are within this share of its smoothed metrics."""

@@ -29,6 +29,11 @@ Its halves lie around one due, so each process gets about one busy shard. More w
 """
 BUSY_AMONG_SEVERAL = 0.5
 """The first split makes commits cross shards. Later ones cost less, so they come at this share of a process's time."""
+BUSY_LOAD_MIN = 250.0
+"""Fewer requests a second take about a tenth of a leader's time at most, so a split would not relieve it.
+
+Such a process is busy with its own clients, or waits for a core of an overloaded machine.
+"""
 UNEVEN = 1.25
 """A process can take work from one that computes this many times as much."""
 OWN_SHARE = 0.75
@@ -172,7 +177,7 @@ def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> lis
         use = view.use_of(leader)
         too_many = shard.load > load_max and lone != (shard, leader)
         too_busy = (
-            shard.load > LOAD_MIN
+            shard.load > BUSY_LOAD_MIN
             and shard.own_share < OWN_SHARE
             and use.busy >= (BUSY if lone else BUSY_AMONG_SEVERAL)
             and any(view.use_of(node).running * UNEVEN < use.running for node in takers)

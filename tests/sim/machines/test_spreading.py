@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.cluster import splitpoint
+from shardforge.cluster import splitpoint, usage, work
 from shardforge.cluster.placement import View
 from shardforge.node.controller import splits
 from shardforge.shard.leader.request_rate import RequestRate
@@ -29,6 +29,7 @@ TABLES = (
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(splits, "FIRST_BUSY_TICKS", 2)
+    monkeypatch.setattr(work, "BUSY_LOAD_MIN", usage.LOAD_MIN)
 
 
 async def write_for(seconds: float, client: SceneClient) -> int:

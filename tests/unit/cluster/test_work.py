@@ -180,6 +180,14 @@ def test_the_only_shard_is_split_when_its_leader_is_busy_and_others_can_help() -
     assert split(busy(0.8, 0.4, 0.4), hot, most=0) == []
 
 
+def test_a_busy_process_keeps_a_shard_whose_few_requests_are_not_the_cause() -> None:
+    starved, quiet = busy(0, 0, 0), shard(1, 2, 3, load=60)
+    starved.use = {node: ProcessUse(0.2 if node == 1 else 0.1, 0.9) for node in starved.use}
+    for seen in (starved, busy(0.9, 0.5, 0.5)):
+        assert split(seen, quiet) == split(seen, quiet, shard(2, 1, 3, number=2)) == []
+        assert split(seen, quiet._replace(load=600)) == [1]
+
+
 def test_splits_end_at_one_shard_for_each_process() -> None:
     def even(count: int, load: int) -> list[ShardState]:
         return [shard(1, 2, 3, number=number + 1, load=load) for number in range(count)]
