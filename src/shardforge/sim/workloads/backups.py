@@ -166,7 +166,8 @@ class BackedUp:
         if not task.done():
             task.cancel()
             await asyncio.wait({task})
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not (isinstance(error, DatabaseError) and error.sqlstate == "53100"):  # a full disk
             self.wrong.append(f"a backup or restore was told {error!r}")
 
     async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:
