@@ -19,7 +19,7 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.machine import WRITE_BYTES
 from shardforge.shard.sharing.commit_ends import BUSY_COMMITS
 from shardforge.shard.sharing.loans import LOAN_SECONDS
-from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PERIOD_LOOKS, UNWANTED_SECONDS
+from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PAUSES, PERIOD_LOOKS
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
 from shardforge.versions import OLDEST
@@ -204,15 +204,20 @@ def test_writes_without_values_count_towards_a_catch_up() -> None:
     play(scene, machines=1)
 
 
-def test_a_mirror_that_mostly_follows_writes_stays_closed() -> None:
+def test_mirrors_that_mostly_follow_writes_stay_closed_for_longer_each_time_until_one_pays() -> None:
+    async def seconds_without_a_mirror(s: Stage, first: int) -> int:
+        await s.writer.run(f"INSERT INTO t SELECT generate_series({first}, {first} + 500)")
+        await until(lambda: s.copy_at(2) is None, PERIOD_SECONDS + 1)
+        closed = now()
+        await s.reader(2)
+        return round(now() - closed)
+
     async def scene(s: Stage) -> None:
         reader = await s.warm_reader(2)
-        await s.writer.run("INSERT INTO t SELECT generate_series(1000, 1500)")
-        await until(lambda: s.copy_at(2) is None, PERIOD_SECONDS + 1)
-        for _ in range(30):
-            await reader.run(SCAN)
-            await asyncio.sleep(0.1)
-        assert s.copy_at(2) is None
+        assert [await seconds_without_a_mirror(s, first) for first in (1000, 2000)] == [1, 2]
+        await reader.run(SCAN)
+        await asyncio.sleep(PERIOD_SECONDS + 0.5)
+        assert await seconds_without_a_mirror(s, 4000) == 1
 
     play(scene, machines=1)
 
@@ -222,7 +227,7 @@ def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> Non
         await s.warm_reader(2)
         with patch.object(s.copy_at(2).engine, "usage", side_effect=KeyError("a mistake")):
             await until(lambda: s.copy_at(2) is None)
-        await asyncio.sleep(UNWANTED_SECONDS)
+        await asyncio.sleep(PAUSES.first)
         assert await (await s.warm_reader(2)).value(SCAN) == 0
 
     with pytest.raises(RuntimeError, match="the mirror of shard 1 has ended on an internal error"):

@@ -10,9 +10,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import NodeId
+from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
+from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.calls.messages import Describe
 from shardforge.shard.client.client import Shard, ShardClient
@@ -37,9 +38,8 @@ KEYS_A_READ: Final = 10
 """Following this many written keys costs as much as the call that one read saves."""
 FREE_KEYS: Final = 3_000
 """A mirror may follow this many keys in a period without any read."""
-AGAIN_SECONDS: Final = 1.0
-UNWANTED_SECONDS: Final = 30.0
-"""A mirror that has cost too much, or that no process of this machine can lend, is not opened again for this long."""
+PAUSES: Final = Backoff(1.0, 30.0)
+"""Between two mirrors of a shard. The pause grows while they cost too much, or nobody on this machine can lend one."""
 
 log = logging.getLogger("shardforge.shard")
 
@@ -76,6 +76,8 @@ class Mirrors:
         self._blocking = blocking
         self._with = mirroring
         self._tasks = tasks
+        self._pauses: dict[ShardId, float] = {}
+        """The last pause of each shard whose mirrors have not paid lately."""
         self._busy: set[Shard] = set()
         """The shards whose mirrors are open, are being opened, or must not be opened yet."""
         self._places = MIRRORS_MAX
@@ -100,19 +102,22 @@ class Mirrors:
             _ = self._tasks.spawn(self._attend(shard))
 
     async def _attend(self, shard: Shard) -> None:
-        pause = AGAIN_SECONDS
+        is_wanted = True
         try:
             owner = await self._owner_of(shard)
-            if owner is None or not await self._keep(shard, await self._open(shard, owner)):
-                pause = UNWANTED_SECONDS
+            is_wanted = owner is not None and await self._keep(shard, await self._open(shard, owner))
         except (DatabaseError, OSError) as error:
             log.debug("shard %d has no mirror here: %s", shard.id, error)
         except Exception:  # the shard must still get another mirror later
             log.exception("the mirror of shard %d has ended on an internal error", shard.id)
-            pause = UNWANTED_SECONDS
+            is_wanted = False
         self._places += 1
-        await self._clock.sleep(pause)
+        await self._clock.sleep(PAUSES.first if is_wanted else self._longer_pause(shard.id))
         self._busy.discard(shard)
+
+    def _longer_pause(self, shard: ShardId) -> float:
+        pause = self._pauses[shard] = PAUSES.after(self._pauses.get(shard, 0.0)) or PAUSES.first
+        return pause
 
     async def _owner_of(self, shard: Shard) -> NodeId | None:
         """Return the process of this machine that has a replica of a shard, and best its leader."""
@@ -150,6 +155,8 @@ class Mirrors:
                 if mirror.keys_noted - keys > FREE_KEYS + KEYS_A_READ * (mirror.reads - reads):
                     return False
                 idle_periods = 0 if mirror.reads > reads else idle_periods + 1
+                if not idle_periods and mirror.is_usable:
+                    self._pauses.pop(shard.id, None)
                 _ = self._tasks.spawn(self._calls.to(mirror.owner, KEEP, shard.id))
             return True
         finally:
