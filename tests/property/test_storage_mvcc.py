@@ -166,6 +166,22 @@ def test_garbage_is_what_no_reader_from_the_horizon_on_sees(
         assert touched == {key for key, time in model if (key, time, model[key, time]) not in expected}
 
 
+@settings(max_examples=40)
+@given(model=WRITES, horizon=TIMES)
+def test_the_garbage_of_each_key_is_that_of_the_span(rocks: RocksEngine, model: Model, horizon: int) -> None:
+    for engine in engines(rocks, model):
+        found = [version for key in KEYS for version in mvcc.garbage_of(engine, key, horizon)]
+        assert found == mvcc.garbage(engine, b"", b"\xff", horizon).keys
+
+
+def test_a_tombstone_goes_with_a_version_behind_many_removed_ones(tmp_path: Path) -> None:
+    with closing(RocksEngine(tmp_path / "data", SHARED)) as engine:
+        versions = [mvcc.put_version(KEYS[0], at, None if at == 100 else b"row") for at in range(100, 0, -1)]
+        engine.write(versions)
+        engine.write([(key, None) for key, _ in versions[1:-1]])
+        assert mvcc.garbage_of(engine, KEYS[0], 100) == [versions[0][0], versions[-1][0]]
+
+
 def test_intents_and_records_are_found_by_span() -> None:
     engine = MemoryEngine()
     engine.write(

@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from shardforge.encoding.keys import prefix_end
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
@@ -34,7 +33,7 @@ from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.state.command import Collect, KeyValue
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineClosedError, Outline
+from shardforge.storage.engine import EngineClosedError
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
@@ -227,7 +226,7 @@ class GarbageCollector:
             if version is not None:
                 keys.append(mvcc.put_version(key, version, b"")[0])
             else:
-                keys += mvcc.garbage(Outline(leader.engine), key, prefix_end(key), horizon).keys
+                keys += mvcc.garbage_of(leader.engine, key, horizon)
         return keys
 
     async def run(self) -> None:
