@@ -72,7 +72,7 @@ def play(engine: Engine, seed: int) -> int:
             shard.write(range(first, first + choice.randrange(1, 80)), None if step < 0.18 else b"%d" % shard.now)
         elif step < 0.3:
             for _ in range(choice.randrange(1, 25)):
-                shard.write([first], choice.choice([None, b"%d" % shard.now]))
+                shard.write(range(first, first + (6 if step < 0.27 else 1)), choice.choice([None, b"%d" % shard.now]))
         elif step < 0.33:
             shard.collect(choice.randint(shard.horizon, shard.now))
         elif step < 0.4:
@@ -181,3 +181,12 @@ def test_old_versions_of_a_row_are_not_stepped_over(engine: Engine, reverse: boo
     found = shard.scan(shard.key(0), shard.key(9), 200, 9, reverse=reverse)
     assert sorted(found) == [(shard.key(1), b"200"), (shard.key(2), b"200")]
     assert shard.looked < 60
+
+
+def test_rows_that_all_have_many_old_versions_are_passed_by_seeks(engine: Engine) -> None:
+    shard, rows = Shard(engine), 200
+    for _ in range(12):
+        shard.write(range(rows), b"%d" % (shard.now + 1))
+    found = shard.scan(shard.key(0), shard.key(rows), shard.now, rows, reverse=False)
+    assert found == [(shard.key(number), b"12") for number in range(rows)]
+    assert shard.looked < 3 * rows

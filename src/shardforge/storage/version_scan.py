@@ -17,6 +17,8 @@ from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 STEPS: Final = 8
 """Where this many pairs in a row are of no use, a seek is quicker than more steps."""
+SEEKS_MAX: Final = 15
+"""Where key after key has needed that seek, up to this many further keys get it at once. Then steps are tried again."""
 PASSED_MIN: Final = 32
 """Fewer versions between two rows make no gap that is worth a note."""
 LOOKED_MAX: Final = 1024
@@ -39,6 +41,10 @@ class VersionScan:
         """The versions that it has looked at, and the bytes that it has found, since its user set these to zero."""
         self.size = 0
         self._jumped = False
+        self._seeks = 0
+        """For so many more keys, a forward scan passes the old versions by a seek without trying steps."""
+        self._next_seeks = 0
+        """What `_seeks` becomes when steps fail again. It grows until they suffice for a key."""
 
     def aim(self, start: bytes, end: bytes) -> None:
         """Go on with a span."""
@@ -107,7 +113,8 @@ class VersionScan:
                         self._note(walk, gaps, alive + b"\x00" if alive else start, key)
                     alive, passed = key, 0
                 repeats += 1
-                if repeats > STEPS:
+                if repeats > STEPS or (self._seeks > 0 and key == decided):
+                    self._count_seek(repeats)
                     walk.seek(b"v" + key + (_AFTER_OLDEST if key == decided else seen), high, False)
                     repeats = 0
                 elif self.looked < LOOKED_MAX or not begun or decided < start:
@@ -118,6 +125,8 @@ class VersionScan:
                         self._note(walk, gaps, alive + b"\x00" if alive else start, self.start)
                     return
                 continue
+            if repeats:
+                self._next_seeks = 0
             decided, repeats = key, 0
             if here[-1] & 1:  # complemented: an even byte is a tombstone's
                 if passed >= PASSED_MIN:
@@ -135,6 +144,13 @@ class VersionScan:
                         self._note(walk, gaps, alive + b"\x00" if alive else start, self.start)
                     return
             step()
+
+    def _count_seek(self, repeats: int) -> None:
+        """Note a seek past a key's versions. Rows that are written together have about as many of them."""
+        if repeats > STEPS:
+            self._seeks, self._next_seeks = self._next_seeks, min(2 * self._next_seeks + 1, SEEKS_MAX)
+        else:
+            self._seeks -= 1
 
     def _add(self, walk: Walk, found: list[Pair], key: bytes, engine_key: bytes, value: bytes) -> bool:
         """Add a row; whether it was a large one, for which the walk has left its place."""
