@@ -417,6 +417,7 @@ def commits_take_many_commands(monkeypatch):
 def test_commits_in_many_commands_keep_the_promises(first, large, level, monkeypatch):
     commits_take_many_commands(monkeypatch)
     monkeypatch.setattr("shardforge.txn.commit.LARGE", large)
+    monkeypatch.setattr("shardforge.txn.commit.DENSE", large)
     for seed in range(first, first + 4):
         explore(seed, level)
 
@@ -484,6 +485,7 @@ def writes_before_the_resolution_of_what_is_there(monkeypatch):
 def large_writes_before_the_resolution_of_what_is_there(monkeypatch):
     commits_take_many_commands(monkeypatch)
     monkeypatch.setattr("shardforge.txn.commit.LARGE", 1)
+    monkeypatch.setattr("shardforge.txn.commit.DENSE", 1)
     monkeypatch.setattr("shardforge.shard.leader.bulk_loads.way_cleared", _at_once)
     monkeypatch.setattr(Resolution, "first", lambda self, keys: None)
 

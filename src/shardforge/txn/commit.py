@@ -24,6 +24,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
@@ -51,12 +52,13 @@ from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Ve
 from shardforge.shard.client.client import ShardClient, call_all
 from shardforge.shard.client.door import LocalDecision
 from shardforge.shard.leader.local import VERDICT_SECONDS, lost_locks
-from shardforge.shard.state.weights import fits_one_command
+from shardforge.shard.state.weights import are_small, fits_one_command
 from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.bulk.streaming import stream
 from shardforge.txn.states import TxnState
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -64,6 +66,8 @@ if TYPE_CHECKING:
 
 LARGE: Final = 4_000
 """A transaction with more writes than this streams them first, so that its commit does not hold up the others."""
+DENSE: Final = 16_000
+"""A *dense* transaction has up to this many writes, and does not stream them (`CommitProcess._is_dense`)."""
 ASK_AGAIN_SECONDS: Final = 0.2
 
 A = TypeVar("A", bound=Answer)
@@ -208,14 +212,32 @@ class CommitProcess:
             return True
         return not fits_one_command(list(values.items()))
 
+    def _is_dense(self) -> bool:
+        """Whether the writes go in one command although they are many, because they are small and lie in one shard.
+
+        Such are the index entries of some hundred rows. As intents, each would be written three times.
+        A split may still make intents of them, and a leader of 0.4 would not list so many when it finds them.
+        """
+        transaction, router = self._transaction, self._coordinator.router
+        values = transaction.writes.values
+        if not LARGE < len(values) <= DENSE or is_large(transaction):
+            return False
+        shard = router.shard_of(min(values))
+        if shard.id == META_SHARD or shard is not router.shard_of(max(values)):
+            return False
+        return are_small(list(values.items())) and self._coordinator.client.host.gate.allows(ClusterVersion.V0_5)
+
     async def _prepare_attempt(self) -> None:
         """Stream the writes if that is needed, divide the transaction by shard, and run the attempt. It takes long."""
-        if self._current is None and self._needs_streaming():
+        if self._current is None and self._needs_streaming() and not self._is_dense():
             await preemptible(stream(self._coordinator, self._transaction, everything=True))
         while True:
             attempt = await run_preemptible(Attempt, self._coordinator.router, self._transaction, self._current)
             if not any(shard.retired for shard in attempt.lock_epochs):  # a shard may move while this yields
                 break
+        for writes in attempt.parts.values():
+            if len(writes) > LARGE:
+                writes.sort(key=itemgetter(0))  # the engine is quickest with keys that follow each other
         self._run_attempt(attempt)
 
     def _run_attempt(self, attempt: Attempt) -> None:

@@ -304,6 +304,7 @@ QUOTED = [
     ("design/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
     ("design/transactions.md", "versions {} keys at a time", KEYS_A_STEP),
     ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
+    ("design/writes.md", "{:,} writes in one command", commit.DENSE),
 ]
 
 

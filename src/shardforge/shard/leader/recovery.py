@@ -23,8 +23,8 @@ from shardforge.storage.past_damage import read_past
 from shardforge.storage.sst.writer import read_pairs
 
 INTENTS_A_TURN = 2_000
-LISTED_MAX = 5_000
-"""Of more intents of a transaction only the spans are kept. One that does not stream has fewer (`txn.commit.LARGE`)."""
+LISTED_MAX = 16_000
+"""Of more intents of a transaction only the spans are kept. One that does not stream has no more (`commit.DENSE`)."""
 
 log = logging.getLogger("shardforge.store")
 

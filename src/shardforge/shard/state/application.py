@@ -70,6 +70,8 @@ _encoder = msgspec.msgpack.Encoder()
 
 ABSORBED_KEPT = 100
 """A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
+COMMITTED_KEYS_MANY = 4000
+"""A command with more writes consists mostly of index entries, which the cache does not need."""
 RESOLVED_BYTES_MANY = 4096
 RESOLVED_KEYS_MANY = 100
 REFUSED_KEPT = 100_000
@@ -132,7 +134,7 @@ class Application:
         self.has_pieces = False
         self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
         self.is_bulk = False
-        """Whether `versions` are a step of a large commit, whose keys would push the hot ones out of the cache."""
+        """Whether `versions` belong to a large commit, whose keys would push the hot ones out of the cache."""
         self.ahead: list[Fragment] = []
         """The fragments that the engine may write ahead."""
         self.assembled: list[tuple[bytes, bytes]] = []
@@ -441,6 +443,7 @@ class Application:
 
     def _put_versions(self, writes: Sequence[KeyValue], timestamp: Timestamp) -> None:
         put_version = mvcc.put_version
+        self.is_bulk = self.is_bulk or len(writes) > COMMITTED_KEYS_MANY
         self.batch += [put_version(key, timestamp, value) for key, value in writes]
         self.versions += [(key, timestamp, value) for key, value in writes]
 

@@ -45,6 +45,11 @@ def fits_one_command(writes: Sequence[KeyValue]) -> bool:
     return size <= most or size - largest_value(writes) <= most
 
 
+def are_small(writes: Sequence[KeyValue]) -> bool:
+    """Whether the keys and values of the writes have no more bytes together than one command may have."""
+    return size_of(writes) - len(writes) * _WRITE_OVERHEAD <= _WHOLE_COMMANDS * COMMAND_BYTES_MAX
+
+
 def size_of(writes: Sequence[KeyValue]) -> int:
     """About how many bytes of an entry the writes take."""
     size = len(writes) * _WRITE_OVERHEAD
