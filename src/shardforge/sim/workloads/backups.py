@@ -115,6 +115,10 @@ class AskedCluster:
         await self._ask(lambda cluster: cluster.cancel_restore(name))
 
 
+def _is_full_disk(error: BaseException) -> bool:
+    return isinstance(error, DatabaseError) and error.sqlstate == "53100"
+
+
 async def _here(call: Callable[[], T]) -> T:
     return call()
 
@@ -167,7 +171,7 @@ class BackedUp:
             task.cancel()
             await asyncio.wait({task})
         error = None if task.cancelled() else task.exception()
-        if error is not None and not (isinstance(error, DatabaseError) and error.sqlstate == "53100"):  # a full disk
+        if error is not None and not _is_full_disk(error):
             self.wrong.append(f"a backup or restore was told {error!r}")
 
     async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:
@@ -215,6 +219,8 @@ class BackedUp:
             try:
                 await restore(cluster, self._archive, None, 0, Selection("shardforge", "", "last"))
             except DatabaseError as error:
+                if _is_full_disk(error):
+                    raise  # the controller may not have heard yet that there is room, and the judge is asked again
                 return [*wrong, f"the last backup cannot be restored: {error!r}"]
             self._restored["last"] = backups[-1].until
         [(kept,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
