@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -142,6 +142,9 @@ bench-application: $(READY) $(RUNS)/.ready  ## the queries of ORMs, and job queu
 bench-applications: $(READY) $(RUNS)/.ready  ## Wagtail, Synapse, Prefect and Dagster beside PostgreSQL, with their answers compared; installs them; about 10 minutes
 	$(RUNS)/bin/python -m bench.applications
 
+bench-tenants: $(READY) $(RUNS)/.ready  ## django-tenants with 1,000 tenants on three nodes, migrated beside requests; installs it; about an hour
+	$(RUNS)/bin/python -m bench.applications.tenants
+
 kill-soak: $(READY) $(RUNS)/.ready  ## kill -9 two hundred times under writers; about 15 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.kill --kills 200
 
@@ -159,6 +162,11 @@ disk-soak: $(READY) $(RUNS)/.ready  ## a small disk filled in twenty ways, besid
 
 memory-soak: $(READY) $(RUNS)/.ready  ## a table of 3 GB on a node with 1 GB of memory; needs Linux, and a control group to enforce the limit
 	$(RUNS)/bin/python -m tests.e2e.harnesses.memory_limit
+
+SIZE_FOLDER ?= build/size-soak
+size-soak: $(READY) $(RUNS)/.ready  ## every long job over 3 GB and then 30 GB, in a node with 4 GB of memory; needs Linux, 70 GB of disk and some hours
+	$(RUNS)/bin/python -m tests.e2e.harnesses.size $(SIZE_FOLDER)/3 --gigabytes 3
+	$(RUNS)/bin/python -m tests.e2e.harnesses.size $(SIZE_FOLDER)/30 --gigabytes 30 --beside $(SIZE_FOLDER)/3
 
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000

@@ -33,19 +33,20 @@ COMMAND_SECONDS_MAX = 900
 REQUEST_SECONDS_MAX = 120
 
 
-def _call(*command: str | Path, **options: Any) -> None:
+def call(*command: str | Path, **options: Any) -> None:
+    """Run a program that must succeed."""
     done = subprocess.run(command, text=True, capture_output=True, timeout=COMMAND_SECONDS_MAX, check=False, **options)
     if done.returncode:
         raise RuntimeError(f"{command[:3]} failed: {(done.stdout + done.stderr)[-1500:]}")
 
 
-def _installed(pins: tuple[str, ...]) -> Path:
+def installed(pins: tuple[str, ...]) -> Path:
     """The programs of a virtual environment with these packages. It is kept for later runs."""
     venv = Path(tempfile.gettempdir(), "shardforge-applications", pins[0].replace("==", "-"))
     if not (venv / "ready").exists():
-        _call(sys.executable, "-m", "venv", "--clear", venv)
+        call(sys.executable, "-m", "venv", "--clear", venv)
         pip = ("uv", "pip", "install", "--python", venv) if shutil.which("uv") else (venv / "bin/pip", "install")
-        _call(*pip, "-q", *pins)
+        call(*pip, "-q", *pins)
         (venv / "ready").touch()
     return venv / "bin"
 
@@ -66,7 +67,7 @@ class Application(ABC):
         self.random = random.Random(1)
         self.cookies = CookieJar()
         self.answers: list[Answer] = []
-        self._programs = _installed(self.pins)
+        self._programs = installed(self.pins)
         self._log = home / "out.log"
         self._opener = build_opener(ProxyHandler({}), HTTPCookieProcessor(self.cookies))
         self.configure(database_port)
@@ -102,7 +103,7 @@ class Application(ABC):
 
     def run(self, program: str, *arguments: str) -> None:
         """Run one of the application's programs to its end."""
-        _call(self._programs / program, *arguments, **self._options())
+        call(self._programs / program, *arguments, **self._options())
 
     @contextmanager
     def serving(self, probe: str, program: str, *arguments: str) -> Iterator[None]:

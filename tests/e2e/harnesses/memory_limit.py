@@ -10,25 +10,23 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import os
 import random
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tests.e2e.harnesses.resources import MB, disk_of, limit_memory, memory_of
 from tests.e2e.servers import ServerProcess
-from tests.e2e.waiting import until
 from tests.property.test_bounded_memory import ORDERED, UNORDERED, random_query
 
-MB = 1 << 20
 LIMIT = 1024 * MB
 ROW_BYTES = 2000
 KINDS = 1000
@@ -41,53 +39,6 @@ STEP_SECONDS_MAX = 3600
 DISK_SECONDS_MAX = 600
 EMPTY_BYTES_MAX = 200 * MB
 """An empty node keeps its reserve, and the room that its logs have allocated ahead."""
-
-
-def _own_group() -> tuple[Path, str]:
-    """The control group that has this process's memory, and the name of a limit's file."""
-    paths = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
-    if "memory" in paths:
-        return Path(f"/sys/fs/cgroup/memory{paths['memory']}"), "memory.limit_in_bytes"
-    return Path(f"/sys/fs/cgroup{paths.get('', '')}"), "memory.max"
-
-
-@contextmanager
-def limited_group() -> Iterator[Path]:
-    """The file of members of a new control group with the limit. Raises OSError where that is refused."""
-    own, name = _own_group()
-    group = own / f"shardforge-{os.getpid()}"
-    members = group / "cgroup.procs"
-    group.mkdir()
-    try:
-        with (group / name).open("r+") as limit:  # it is missing unless the parent hands the controller down
-            limit.write(str(LIMIT))
-        try:
-            yield members
-        finally:
-            until(lambda: not members.read_text())  # workers end soon after their node
-    finally:
-        group.rmdir()
-
-
-def memory_of(pid: int) -> int:
-    """The bytes of a process and its descendants that belong to no file, swapped ones too."""
-    size = 0
-    with suppress(FileNotFoundError, ProcessLookupError):  # processes and threads end at any time
-        lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-        size += sum(int(line.split()[1]) << 10 for line in lines if line.startswith(("RssAnon", "VmSwap")))
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            size += sum(memory_of(int(child)) for child in (thread / "children").read_text().split())
-    return size
-
-
-def disk_of(folder: Path) -> int:
-    """The bytes that the files in a folder take."""
-    size = 0
-    for parent, _, names in os.walk(folder):
-        for name in names:
-            with suppress(FileNotFoundError):
-                size += Path(parent, name).stat().st_blocks * 512
-    return size
 
 
 def body_of(number: int) -> str:
@@ -226,13 +177,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the node and its group go then too
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(1) as pool, ExitStack() as stack:
         node = ServerProcess(Path(folder), settings={"SHARDFORGE_STORAGE_GC_RETENTION_SEC": "5"})
-        node.forks = False
-        try:
-            node.prefix = ("sh", "-c", 'echo $$ > "$0" && exec "$@"', str(stack.enter_context(limited_group())))
-            print(f"A control group enforces the limit of {LIMIT // MB} MB.", flush=True)
-        except OSError as error:
-            node.settings["SHARDFORGE_CLUSTER_MEMORY"] = f"{LIMIT // MB}MB"
-            print(f"The limit of {LIMIT // MB} MB is measured, but not enforced: {error}", flush=True)
+        limit_memory(node, LIMIT, stack)
         stack.callback(node.kill)
         node.start()
         peak = max(measured(name, node, options.megabytes * MB // ROW_BYTES, pool) for name in STEPS if name in chosen)

@@ -1,0 +1,328 @@
+"""Every long job over a table that is far larger than the node's memory, beside a client that works by key.
+
+    python -m tests.e2e.harnesses.size FOLDER [--gigabytes 30] [--steps load,index] [--beside OTHER_FOLDER]
+
+A node with 4 GB of memory loads the table, indexes it, gives it a column and a foreign key, is killed, backed up,
+changed, and backed up again. An empty node restores the backups, and its rows are compared. Then two nodes join one
+that has a third of the data. Each copy is deleted as soon as no later step needs it.
+
+FOLDER keeps the data and the figures, so the steps can be run singly. Without --steps, those run that have no figure.
+A figure is the processor time of nodes, workers and commands, until they have come to rest. The exit status is 1 if the
+client has waited for too much of a node's work, if a node has passed its memory, or if a gigabyte has cost much more
+than in the smaller run of OTHER_FOLDER.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import resource
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from bench.servers import children_of, cpu_ticks
+from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.harnesses.resources import MB, disk_of, limit_memory, memory_of
+from tests.e2e.servers import ServerProcess
+
+MEMORY = 4096 * MB
+ROW_BYTES = 1000
+ROWS_A_WRITE = 1000
+ACCOUNTS = 50_000
+CHANGED_ONE_IN = 100
+WAIT_SECONDS_MAX = 0.5
+GROWTH_MAX = 1.5
+NOISE_SECONDS = 2.0
+"""A step may take this much more than its size explains."""
+PAUSE_SECONDS = 0.1
+SAMPLE_SECONDS = 0.5
+REST_SECONDS, REST_SHARE, REST_SECONDS_MAX = 2.0, 0.1, 600
+"""The nodes rest when they and the client's statements have taken no more than this share of a core for a while."""
+STEP_SECONDS_MAX = 4 * 3600
+TICKS = 100
+_MD5 = "md5(concat_ws(',', id, account, amount, state, note))"
+DIGEST = f"SELECT count(*), sum(('x' || left({_MD5}, 8))::bit(32)::int) FROM events"
+
+
+@dataclass
+class Notes:
+    """What one step tells the later ones."""
+
+    gigabytes: float
+    visits: int = 0
+    """The client's acknowledged updates of `accounts`."""
+    backed_up_visits: tuple[int, int] = (0, 0)
+    """That count when the second backup began, and when it ended."""
+    digest: str = ""
+    figures: dict[str, dict[str, float]] = field(default_factory=dict)
+
+
+def processor_seconds(pid: int) -> float:
+    """The time of a process and of all its descendants, those that have ended too."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return cpu_ticks(Path(f"/proc/{pid}/stat").read_text()) / TICKS + sum(map(processor_seconds, children_of(pid)))
+    return 0.0
+
+
+def loop_seconds(pid: int) -> float:
+    """The processor time of the thread that runs SQL."""
+    return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
+
+
+class Soak:
+    """The steps. Each works on the node `self.node`, which `run` has started on the step's data."""
+
+    def __init__(self, folder: Path, gigabytes: float, stack: ExitStack) -> None:
+        self._folder, self._notes_file = folder, folder / "notes.json"
+        self.notes = read_notes(folder) if self._notes_file.exists() else Notes(gigabytes)
+        self.rows = int(self.notes.gigabytes * 1e9) // ROW_BYTES
+        self.node = ServerProcess(folder)
+        limit_memory(self.node, MEMORY, stack)
+        self._cluster = ClusterProcesses(
+            folder / "joining", settings={"SHARDFORGE_CLUSTER_MEMORY": f"{MEMORY // MB}MB"}
+        )
+        self._cluster.nodes[0] = self.node
+        stack.callback(self._cluster.kill)
+        self._event_rows = 0
+        """The rows of `events` that the client can use in this step."""
+        self._command_seconds = self._longest_wait = 0.0
+
+    # ---- steps -----------------------------------------------------------------------------------
+
+    def load(self, rows: int = 0) -> None:
+        rows, draw = rows or self.rows, random.Random(1)
+        self._ask("CREATE TABLE events (id bigint PRIMARY KEY, account int, amount int, seen int, note text)")
+        with self.node.connect() as connection, connection.cursor().copy("COPY events FROM STDIN") as copy:
+            for first in range(0, rows, ROWS_A_WRITE):
+                numbers = range(first, min(first + ROWS_A_WRITE, rows))
+                notes = (draw.randbytes(ROW_BYTES // 2).hex() for _ in numbers)
+                copy.write(
+                    "".join(f"{n}\t{n * 7 % ACCOUNTS}\t0\t0\t{note}\n" for n, note in zip(numbers, notes, strict=True))
+                )
+
+    def index(self) -> None:
+        self._ask("CREATE INDEX CONCURRENTLY ON events (account)")
+        assert self._ask("SELECT count(*) FROM events WHERE account = 0") == (len(range(0, self.rows, ACCOUNTS)),)
+
+    def column(self) -> None:
+        self._ask("ALTER TABLE events ADD COLUMN state text NOT NULL DEFAULT 'new'")
+
+    def foreign_key(self) -> None:
+        self._ask("ALTER TABLE events ADD CONSTRAINT owner FOREIGN KEY (account) REFERENCES accounts NOT VALID")
+        self._ask("ALTER TABLE events VALIDATE CONSTRAINT owner")
+
+    def kill(self) -> None:
+        """Its figure is that of the start afterwards."""
+        with self._client():
+            visits = self.notes.visits
+            while self.notes.visits < visits + 20:
+                time.sleep(PAUSE_SECONDS)
+        self._command_seconds += self._nodes_seconds()  # they leave the sum with their process
+        self.node.kill()
+        self.node.start()
+        assert self._ask("SELECT sum(visits) FROM accounts") == (self.notes.visits,), "updates are lost"
+
+    def backup(self) -> None:
+        self._command("backup", "create", self._folder / "backups")
+
+    def change(self) -> None:
+        for first in range(0, self.rows, ROWS_A_WRITE * CHANGED_ONE_IN):
+            self._ask(f"UPDATE events SET amount = 1 WHERE id >= {first} AND id < {first + ROWS_A_WRITE}")
+            self._ask(f"DELETE FROM events WHERE id = {first + 1}")
+
+    def backup_again(self) -> None:
+        before = self.notes.visits
+        self.backup()
+        self.notes.backed_up_visits = before, self.notes.visits + 1  # one may be under way
+
+    def scan(self) -> None:
+        self.notes.digest = str(self._ask(DIGEST))
+
+    def restore(self) -> None:
+        self._command("restore", self._folder / "backups")
+        least, most = self.notes.backed_up_visits
+        [self.notes.visits] = self._ask("SELECT sum(visits) FROM accounts")
+        assert least <= self.notes.visits <= most, f"{self.notes.visits} updates are restored, of {least} to {most}"
+
+    def compare(self) -> None:
+        assert str(self._ask(DIGEST)) == self.notes.digest, "the restored rows differ"
+
+    def load_third(self) -> None:
+        self.load(self.rows // 3)
+
+    def join(self) -> None:
+        self._cluster.add()
+        self._cluster.add()
+        while any(len(shard["voters"]) < 3 for shard in self._cluster.status()["shards"]):
+            time.sleep(REST_SECONDS)
+
+    def verify(self) -> None:
+        while len(self._cluster.nodes) < 3:
+            self._cluster.add()
+        self._cluster.settle()
+        self._command("cluster", "verify")
+
+    # ---- what they share -------------------------------------------------------------------------
+
+    def _ask(self, statement: str) -> Any:
+        with self.node.connect() as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchone() if cursor.description else None
+
+    def _command(self, *words: object) -> None:
+        before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        line = [sys.executable, "-m", "shardforge", *map(str, words), "--host", self.node.advertised]
+        subprocess.run(line, stdout=subprocess.DEVNULL, timeout=STEP_SECONDS_MAX, check=True)
+        self._command_seconds += sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
+
+    def _pids(self) -> list[int]:
+        return [process.pid for node in list(self._cluster.nodes.values()) if (process := node.process)]
+
+    def _nodes_seconds(self) -> float:
+        return sum(map(processor_seconds, self._pids()))
+
+    def _visit(self, over: threading.Event) -> None:
+        """Read and update rows by key. A wait is measured in the processor time of the thread that runs SQL."""
+        draw, [pid, *_] = random.Random(self.notes.visits), self._pids()
+        statements = ["SELECT * FROM accounts WHERE id = %s", "UPDATE accounts SET visits = visits + 1 WHERE id = %s"]
+        others = ["SELECT * FROM events WHERE id = %s", "UPDATE events SET seen = seen + 1 WHERE id = %s"]
+        with self.node.connect() as connection:
+            while not over.wait(PAUSE_SECONDS):
+                for statement in statements + others * bool(self._event_rows):
+                    before = loop_seconds(pid)
+                    connection.execute(
+                        statement, [draw.randrange(self._event_rows if statement in others else ACCOUNTS)]
+                    )
+                    self._longest_wait = max(self._longest_wait, loop_seconds(pid) - before)
+                    self.notes.visits += statement == statements[1]
+
+    @contextmanager
+    def _client(self) -> Iterator[None]:
+        over = threading.Event()
+        with ThreadPoolExecutor(1) as pool:
+            visiting = pool.submit(self._visit, over)
+            try:
+                yield
+            finally:
+                over.set()
+        visiting.result()
+
+    def _rest(self) -> None:
+        for _ in range(int(REST_SECONDS_MAX / REST_SECONDS)):
+            before = self._nodes_seconds()
+            time.sleep(REST_SECONDS)
+            if self._nodes_seconds() - before <= REST_SECONDS * REST_SHARE:
+                return
+
+    def _prepare(self, name: str) -> None:
+        """Start the node, on an empty directory if the step needs one."""
+        if name in ("load", "restore", "load_third"):
+            self._cluster.kill()
+            for folder in (self.node.data, *[self._folder / "backups", self._cluster.folder] * (name != "restore")):
+                shutil.rmtree(folder, ignore_errors=True)
+        if self.node.process is None:
+            self.node.start()
+        if name in ("load", "load_third"):
+            self._ask("CREATE TABLE accounts (id int PRIMARY KEY, visits int NOT NULL DEFAULT 0)")
+            self._ask(f"INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS - 1})")
+            self.notes.visits = 0
+        third = self.rows // 3
+        self._event_rows = {"load": 0, "load_third": 0, "join": third, "verify": third}.get(name, self.rows)
+        self._command_seconds = self._longest_wait = 0.0
+
+    def _work(self, name: str) -> None:
+        with ExitStack() as stack:
+            if name not in ("kill", "restore"):  # the first has a client of its own, and the second has no table yet
+                stack.enter_context(self._client())
+            STEPS[name](self)
+        self._rest()
+
+    def run(self, name: str) -> None:
+        """Run a step, print its figures, and keep them."""
+        self._prepare(name)
+        begun, before, peak = time.monotonic(), self._nodes_seconds(), 0
+        pool = ThreadPoolExecutor(1)
+        step = pool.submit(self._work, name)
+        pool.shutdown(wait=False)
+        while wait([step], SAMPLE_SECONDS).not_done and time.monotonic() - begun < STEP_SECONDS_MAX:
+            peak = max(peak, *map(memory_of, self._pids()), 0)
+        step.result(timeout=0)
+        figures = self.notes.figures[name] = {
+            "processor_seconds": round(self._nodes_seconds() - before + self._command_seconds, 1),
+            "seconds": round(time.monotonic() - begun, 1),
+            "longest_wait": round(self._longest_wait, 3),
+            "memory_mb": peak // MB,
+            "disk_mb": disk_of(self._folder) // MB,
+        }
+        self._notes_file.write_text(json.dumps(asdict(self.notes), indent=2))
+        print(f"{name:13}", *(f"{key} {value:<8,}" for key, value in figures.items()), flush=True)
+
+    def remove_data(self) -> None:
+        self._cluster.kill()
+        for folder in (self.node.data, self._cluster.folder):
+            shutil.rmtree(folder)
+
+
+STEPS: dict[str, Callable[[Soak], None]] = {
+    step.__name__: step
+    for step in (
+        *(Soak.load, Soak.index, Soak.column, Soak.foreign_key, Soak.kill, Soak.backup, Soak.change),
+        *(Soak.backup_again, Soak.scan, Soak.restore, Soak.compare, Soak.load_third, Soak.join, Soak.verify),
+    )
+}
+
+
+def read_notes(folder: Path) -> Notes:
+    return Notes(**json.loads((folder / "notes.json").read_text()))
+
+
+def misses(notes: Notes, smaller: Notes | None) -> Iterator[str]:
+    """The figures that are beyond their limits."""
+    for name, figures in notes.figures.items():
+        if figures["longest_wait"] > WAIT_SECONDS_MAX:
+            yield f"{name}: the client has waited for {figures['longest_wait']} s of the node's work"
+        if figures["memory_mb"] * MB >= MEMORY:
+            yield f"{name}: a node had {figures['memory_mb']} MB"
+        if smaller is not None and name in smaller.figures:
+            expected = smaller.figures[name]["processor_seconds"] * notes.gigabytes / smaller.gigabytes
+            if figures["processor_seconds"] > GROWTH_MAX * expected + NOISE_SECONDS:
+                yield f"{name}: {figures['processor_seconds']} s, where the smaller run suggests {expected:.1f}"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--gigabytes", type=float, default=30, help="a folder keeps the size of its first run")
+    parser.add_argument("--steps", help=f"some of {','.join(STEPS)}")
+    parser.add_argument("--beside", type=Path, metavar="OTHER_FOLDER")
+    options = parser.parse_args()
+    chosen = options.steps.split(",") if options.steps else None
+    if chosen and not set(chosen) <= STEPS.keys():
+        parser.error(f"the steps are {', '.join(STEPS)}")
+    smaller = options.beside and read_notes(options.beside)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes and their group go then too
+    with ExitStack() as stack:
+        soak = Soak(options.folder.resolve(), options.gigabytes, stack)
+        for name in STEPS:
+            if name in chosen if chosen else name not in soak.notes.figures:
+                soak.run(name)
+                if name == "verify":
+                    soak.remove_data()
+    missed = list(misses(soak.notes, smaller))
+    print(*missed, sep="\n")
+    return int(bool(missed))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
