@@ -58,12 +58,13 @@ class Scrub:
                     log.debug("shard %d was not read to its end: %s", replica.id, error)
 
     async def _read(self, replica: Replica) -> None:
+        pace = self._pace()  # once, because it asks every replica
         for check in replica.machine.checks():
             more = True
             while more and replica.failure is None and replica.damage is None:
                 size, more = await self._blocking.run(partial(check, PIECE_BYTES))
                 self.bytes += size
-                await self._clock.sleep(min(PAUSE_SECONDS_MAX, size / self._pace()))
+                await self._clock.sleep(min(PAUSE_SECONDS_MAX, size / pace))
 
     def _pace(self) -> float:
         return self._rate or max(1.0, sum(replica.machine.size_bytes for replica in self._replicas()) / WEEK_SECONDS)
