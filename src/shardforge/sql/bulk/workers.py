@@ -16,6 +16,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -276,8 +277,10 @@ class Workers:
         self.in_place = folder is None
         self._folder = folder
         self._budget = budget
-        self._cleaned = False
-        self._idle: list[Worker] = []
+        self._cleared = False
+        self._clearing = threading.Lock()
+        self._idle: dict[Worker, asyncio.TimerHandle] = {}
+        """The workers that wait for a job, each with the timer that ends it."""
         self._count = 0
         self._warming = asyncio.Lock()
 
@@ -308,7 +311,7 @@ class Workers:
         self._count += 1
         try:
             folder = await self.blocking.run(self._new_folder)
-            worker = self._idle.pop() if self._idle else await self.blocking.run(self._started)
+            worker = self._woken() if self._idle else await self.blocking.run(self._started)
         except BaseException as error:
             self._count -= 1
             if isinstance(error, OSError):
@@ -322,15 +325,22 @@ class Workers:
             if self.available and not self._idle and not self._count:
                 await (await self.take()).close()
 
+    def _woken(self) -> Worker:
+        """Take the worker that has worked last, so that those that are too many end."""
+        worker, timer = self._idle.popitem()
+        timer.cancel()
+        return worker
+
     def _started(self) -> Worker:
         return InPlace() if self.in_place else Process()
 
     def _new_folder(self) -> Path:
         if self._folder is None:
             return Path(tempfile.mkdtemp(prefix="shardforge-"))
-        if not self._cleaned:
-            self._cleaned = True
-            shutil.rmtree(self._folder, ignore_errors=True)  # of an earlier start
+        with self._clearing:  # no job makes its folder while another thread removes those of an earlier start
+            if not self._cleared:
+                shutil.rmtree(self._folder, ignore_errors=True)
+                self._cleared = True
         self._folder.mkdir(mode=0o700, exist_ok=True)
         return Path(tempfile.mkdtemp(dir=self._folder))
 
@@ -346,8 +356,7 @@ class Workers:
         try:
             await self.blocking.run(clean)
             if usable:
-                self._idle.append(worker)
-                asyncio.get_running_loop().call_later(IDLE_SECONDS, self._end_idle, worker)
+                self._idle[worker] = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._end_idle, worker)
         except (WorkerError, OSError) as error:
             log.info("%s", error)
             worker.stop()
@@ -356,12 +365,10 @@ class Workers:
 
     def _end_idle(self, worker: Worker) -> None:
         """Let one go that has had nothing to do for a while."""
-        if worker in self._idle:
-            self._idle.remove(worker)
-            worker.stop()
+        del self._idle[worker]
+        worker.stop()
 
     def close(self) -> None:
         """End all that wait."""
-        idle, self._idle = self._idle, []
-        for worker in idle:
-            worker.stop()
+        while self._idle:
+            self._woken().stop()
