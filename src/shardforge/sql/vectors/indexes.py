@@ -17,6 +17,8 @@ from shardforge.config import VectorsConfig
 from shardforge.ports import Blocking, Clock
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.catalog.statistics import TablePlace
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.context import ExecContext
 from shardforge.sql.execute.vector_search import Proposal
@@ -52,8 +54,12 @@ class VectorIndexes:
         self._closed = False
         self._is_alone = catalog.coordinator.client.is_alone
         self._defined: dict[Definition, tuple[str, Table, Index]] = {}
-        self._catalog_changed()
-        catalog.listeners.append(lambda publication: self._catalog_changed() if publication.changes else None)
+        self._by_table: dict[TablePlace, list[Definition]] = {}
+        """The tables that have vector indexes."""
+        snapshots = [catalog.current(database.name) for database in catalog.databases()]
+        with_vectors = [one for one in snapshots if one.extensions.named("vector") is not None]
+        self._follow([(one.database.id, table.id) for one in with_vectors for table in one.tables()])
+        catalog.listeners.append(self._published)
         if directory is not None and directory.exists():
             for definition in self._defined:
                 if (directory / files.name_of(definition)).exists():
@@ -63,7 +69,7 @@ class VectorIndexes:
     async def close(self) -> None:
         """Give up all indexes. Their files stay."""
         self._closed = True
-        self._catalog_changed()
+        self._follow(list(self._by_table))
         await asyncio.gather(*self._tidying)
 
     @property
@@ -100,26 +106,35 @@ class VectorIndexes:
 
     # ---- following the catalog ---------------------------------------------------------------------
 
-    def _catalog_changed(self) -> None:
-        """Begin to build the new indexes, and to free those that are gone."""
-        defined = self._defined = {} if self._closed else self._in_catalog()
-        gone = [definition for definition in self._indexes if definition not in defined]
+    def _published(self, revision: Revision) -> None:
+        places = {(change.database_id, change.id): None for change in revision.changes if change.kind == "relation"}
+        if any(change.kind == "database" for change in revision.changes):  # it may have gone, or have another name
+            places.update(dict.fromkeys(self._by_table))
+        self._follow(list(places))
+
+    def _follow(self, places: list[TablePlace]) -> None:
+        """Begin to build the new indexes of these tables, and to free those that are gone."""
+        former = [definition for place in places for definition in self._by_table.pop(place, ())]
+        for definition in former:
+            del self._defined[definition]
+        wanted = [] if self._closed else [definition for place in places for definition in self._define(place)]
+        gone = [definition for definition in former if definition in self._indexes and definition not in self._defined]
         if gone:  # there may be room now
-            gone += [one for one, index in self._indexes.items() if index.refused and one in defined]
-            self._tidy_soon([self._indexes.pop(definition) for definition in gone])
-        for definition in defined if self._is_alone() else ():
+            refused = [one for one, index in self._indexes.items() if index.refused and one in self._defined]
+            self._tidy_soon([self._indexes.pop(definition) for definition in gone + refused])
+            wanted += refused
+        for definition in wanted if self._is_alone() else ():
             self._kept(definition)
 
-    def _in_catalog(self) -> dict[Definition, tuple[str, Table, Index]]:
-        catalog = self._around.catalog
-        snapshots = [catalog.current(database.name) for database in catalog.databases()]
-        return {
-            definition: (snapshot.database.name, table, index)
-            for snapshot in snapshots
-            if snapshot.extensions.named("vector") is not None
-            for table in snapshot.tables()
-            for definition, index in vector_indexes(table).items()
-        }
+    def _define(self, place: TablePlace) -> list[Definition]:
+        """Note the vector indexes that a table has now, and return them."""
+        snapshot = self._around.catalog.snapshot_of(place[0])
+        table = None if snapshot is None else snapshot.table_by_id(place[1])
+        if snapshot is None or table is None or not (found := vector_indexes(table)):
+            return []
+        self._by_table[place] = list(found)
+        self._defined.update({one: (snapshot.database.name, table, index) for one, index in found.items()})
+        return list(found)
 
     def _tidy_soon(self, gone: list[VectorIndex]) -> None:
         task = asyncio.create_task(self._tidy(gone), name="dropped vector indexes")

@@ -298,6 +298,7 @@ async def test_searches_beside_writers_give_the_exact_answers(monkeypatch: pytes
                 await asyncio.wait([writing], timeout=0.01)
             await run(reader, "commit")
         await writing
+        await define(reader)  # the last commits may not be resolved yet
         await checked(reader, NEAREST, 20)
         assert indexes_of(reader).memory < 1.6 * ROWS * (16 + 128 + 32 + entries.KEY_BYTES), "dead slots are gone"
 
@@ -431,3 +432,13 @@ def test_every_node_uses_the_index_also_after_the_controller_is_lost() -> None:
         search_beside(made.serving)
         made.stop(made.serving)
         search_beside(made.serving)
+
+
+@pytest.mark.interpreted
+async def test_ddl_looks_for_vector_indexes_only_in_the_tables_that_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with filled("create index on t using hnsw (v vector_l2_ops)", "create table other (a int)") as (session, _):
+        looked_at: list[str] = []
+        monkeypatch.setattr("shardforge.sql.vectors.indexes.vector_indexes", lambda table: looked_at.append(table.name))
+        await define(session, "alter table other add b int")
+        assert looked_at == ["other"]
+        await checked(session, NEAREST)
