@@ -83,7 +83,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a catalog that does not move on": (
         {"workload": "followed", "minutes": 0.2, "by": "in all, and 0 rows"},
-        patch.object(StaleCatalog, "_changed", lambda catalog, _timestamp: not catalog._as_of),
+        patch.object(StaleCatalog, "_entries", lambda *_: []),
     ),
     "no validation of what was read": (
         {"workload": "append", "faults": ("slow-disk",), "by": "no order"},

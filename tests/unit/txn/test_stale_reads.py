@@ -16,6 +16,7 @@ from shardforge.server.follower import LEVEL, READ_ONLY, level_for
 from shardforge.shard.leader.garbage import FOLLOWERS_US
 from shardforge.shard.state.application import Application
 from shardforge.shard.state.command import Clear, Collect
+from shardforge.sql.catalog import codec
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
@@ -230,24 +231,25 @@ async def test_sessions_go_on_when_their_node_becomes_the_controller(
     assert await refused(reader, "INSERT INTO t VALUES (101, 0)") == "25006"
 
 
-def test_a_catalog_is_read_again_when_a_deletion_may_have_been_collected():
-    """A dropped table's descriptor and its tombstone may both be gone: nothing tells that there was a change."""
+def test_a_dropped_table_is_gone_though_its_deletion_was_collected():
+    """Its descriptor and its tombstone are both gone, so only the catalog's log tells of the change."""
 
     async def test(writer: Session, reader: Session, controller: Node, node: Node) -> None:
         assert await run(reader, "SELECT count(*) FROM t") == [(50,)]
-        instance = stale_reads_of(node).instance
-        assert instance is not None
-        before = instance.catalog.current("shardforge")
+        [table] = writer.catalog.tables()
+        key = codec.descriptor_key("relation", writer.catalog.database.id, table.id)
+        await run(writer, "DROP TABLE t")
         host = controller.host
         assert host is not None
         collected = asyncio.get_running_loop().create_future()
         now = (await closed_now(controller.services)).timestamp
-        host.meta.propose(Collect([], Timestamp(now + 1)), collected.set_result)
+        versions = mvcc.garbage_of(host.meta.machine.engine, key, now)
+        assert len(versions) >= 2
+        host.meta.propose(Collect(versions, Timestamp(now + 1)), collected.set_result)
         await collected
-        await run(writer, "INSERT INTO t VALUES (100, 0)")
+        await run(writer, "CREATE TABLE later (id int)")
         await caught_up(stale_reads_of(node), "bounded")
-        assert await run(reader, "SELECT count(*) FROM t") == [(51,)]
-        assert instance.catalog.current("shardforge") is not before
+        assert await refused(reader, "SELECT count(*) FROM t") == "42P01"
 
     followed(test)
 

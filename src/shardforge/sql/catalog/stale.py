@@ -11,26 +11,24 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from shardforge.encoding.keys import prefix_end
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.roles import session_defaults
+from shardforge.sql.catalog.sharing import journal
+from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
-from shardforge.sql.catalog.statistics import STATISTICS_PREFIX, TablePlace, TableStatistics, decode_statistics
+from shardforge.sql.catalog.statistics import STATISTICS_PREFIX, decode_statistics
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.version_scan import rows_of
 from shardforge.txn.stale.reader import being_replaced, checked
 from shardforge.txn.stale.store import StaleStore
 
 T = TypeVar("T")
-
-_START = codec.CATALOG_PREFIX
-_END = prefix_end(_START)
-_STATISTICS = STATISTICS_PREFIX, prefix_end(STATISTICS_PREFIX)
 
 
 def defaults_of(store: StaleStore, user: str, database: str) -> dict[str, str]:
@@ -42,8 +40,8 @@ def defaults_of(store: StaleStore, user: str, database: str) -> dict[str, str]:
 
 
 def _named(store: StaleStore, kind: str, name: str) -> Descriptor | None:
-    start, sought = codec.kind_prefix(kind), name.encode()
-    for row in _rows(store, start, prefix_end(start), store.timestamp):
+    sought = name.encode()
+    for row in _under(store, codec.kind_prefix(kind), store.timestamp):
         if sought in row and (descriptor := codec.decode_row(row)[1]).name == name:
             return descriptor
     return None
@@ -63,48 +61,54 @@ def _rows(store: StaleStore, start: bytes, end: bytes, timestamp: Timestamp) -> 
             yield value
 
 
+def _row(store: StaleStore, key: bytes, timestamp: Timestamp) -> bytes | None:
+    return next(_rows(store, key, prefix_end(key), timestamp), None)
+
+
+def _under(store: StaleStore, prefix: bytes, timestamp: Timestamp) -> list[bytes]:
+    return list(_rows(store, prefix, prefix_end(prefix), timestamp))
+
+
 class StaleCatalog(CatalogStore):
-    """The catalog of a `StaleStore`, which tells it how far it is."""
+    """The catalog of a `StaleStore`, which tells it how far it is. It follows the catalog's log in the replicas."""
 
     def __init__(self, store: StaleStore, virtual: VirtualTables) -> None:
         """The catalog as of the store's timestamp, which is not 0."""
         super().__init__(store.coordinator, virtual)
         self._store = store
-        self._as_of = Timestamp(0)
-        self._seen: list[int] = []
-        """The entries of its shards up to which nothing is newer than `_as_of`; empty when something may be."""
-        self._decoded: dict[bytes, tuple[int, Descriptor]] = {}
-        """Decoded descriptors by key, so that a change of one table does not decode all others again."""
-        self._decoded_statistics: dict[bytes, dict[TablePlace, TableStatistics]] = {}
+        self._unlogged: list[list[bytes]] = []
+        """The rows of roles and databases before the log's first entry."""
         self.advance(store.timestamp)
         store.moved = self.advance
 
     def advance(self, timestamp: Timestamp) -> None:
         """Be as of `timestamp` from now on; the same snapshots stay when nothing was changed until then."""
-        if self._changed(timestamp):
-            known = self._decoded
-            rows = _rows(self._store, _START, _END, timestamp)
-            self._decoded = {row: known.get(row) or codec.decode_row(row) for row in rows}
-            self._read_statistics_at(timestamp)
-            self.adopt([(KIND_OF[type(found)], database, found) for database, found in self._decoded.values()])
-        self._as_of = timestamp
+        unbroken(self._advance, timestamp)
 
-    def _read_statistics_at(self, timestamp: Timestamp) -> None:
-        known, rows = self._decoded_statistics, _rows(self._store, *_STATISTICS, timestamp)
-        self._decoded_statistics = {row: known.get(row) or decode_statistics([row]) for row in rows}
-        self.statistics = {place: found for one in self._decoded_statistics.values() for place, found in one.items()}
+    def _advance(self, timestamp: Timestamp) -> None:
+        position = journal.position_in(_row(self._store, journal.POSITION_KEY, timestamp))
+        # The first objects, and those that an early release lacks, are written without an entry (`bootstrap`).
+        kinds = () if position and self.position else ("database", "role")
+        unlogged = [_under(self._store, codec.kind_prefix(kind), timestamp) for kind in kinds]
+        revisions = self._entries(position, timestamp) if not kinds or unlogged == self._unlogged else None
+        if revisions is None:
+            self._read_whole(timestamp)
+        for revision in revisions or ():
+            self._use_changes(revision.changes, [], None)
+            self._use_statistics(revision.statistics)
+        self.position, self._unlogged = position, unlogged
 
-    def _changed(self, timestamp: Timestamp) -> bool:
-        parts = [*self._store.router.shards_of(_START, _END), *self._store.router.shards_of(*_STATISTICS)]
-        applied = [shard.machine.applied for shard, _, _ in parts]
-        if applied == self._seen:
-            return False
-        found = [version.timestamp for part in parts for version in self._since(*part)]
-        self._seen = applied if all(one <= timestamp for one in found) else []
-        # A deletion may have been collected, with all that it deleted.
-        collected = any(shard.machine.gc_threshold > self._as_of for shard, _, _ in parts)
-        return collected or any(one <= timestamp for one in found)
+    def _entries(self, last: int, timestamp: Timestamp) -> list[Revision] | None:
+        """The entries that are not installed. None if the log does not have them all, or has gone back by a repair."""
+        found: list[Revision] = []
+        for position in range(self.position + 1, last + 1):
+            revision = journal.entry_in(_row(self._store, journal.slot_key(position), timestamp), position)
+            if revision is None:
+                return None
+            found.append(revision)
+        return found if last >= self.position else None
 
-    def _since(self, shard: ShardReader, low: bytes, high: bytes) -> Iterator[mvcc.Version]:
-        engine = checked(shard, INFINITY).engine
-        return _undamaged(shard, mvcc.versions_in(engine, low, high, self._as_of, INFINITY))
+    def _read_whole(self, timestamp: Timestamp) -> None:
+        decoded = [codec.decode_row(row) for row in _under(self._store, codec.CATALOG_PREFIX, timestamp)]
+        self.statistics = decode_statistics(_under(self._store, STATISTICS_PREFIX, timestamp))
+        self.adopt([(KIND_OF[type(found)], database, found) for database, found in decoded])

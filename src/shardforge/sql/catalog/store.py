@@ -14,7 +14,7 @@ ones in between. Table locks (`locks`) keep a table's users and its DDL apart, s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError, StorageError
@@ -345,17 +345,19 @@ class CatalogStore:
         self.position = revision.position
         if revision.changes:
             self.changed, self.defined = max(self.changed, timestamp), revision.position
-            dated = self._dated(revision, timestamp)
-            changes = (*revision.changes, *dated)
-            for database_id, current in list(self._current.items()):
-                if any(change.database_id in (0, database_id) for change in changes):
-                    if overlay is not None and overlay.base_version == current.version:
-                        self._current[database_id] = overlay.advanced(dated)
-                    else:
-                        self._current[database_id] = current.advanced(changes)
-            self._install_databases(changes)
+            self._use_changes(revision.changes, self._dated(revision, timestamp), overlay)
         self._use_statistics(revision.statistics)
         self._tell(revision)
+
+    def _use_changes(self, logged: Sequence[Change], dated: list[Change], overlay: CatalogSnapshot | None) -> None:
+        changes = (*logged, *dated)
+        for database_id, current in list(self._current.items()):
+            if any(change.database_id in (0, database_id) for change in changes):
+                if overlay is not None and overlay.base_version == current.version:
+                    self._current[database_id] = overlay.advanced(dated)
+                else:
+                    self._current[database_id] = current.advanced(changes)
+        self._install_databases(changes)
 
     def _tell(self, revision: Revision) -> None:
         for listener in self.listeners:

@@ -58,21 +58,21 @@ async def append(transaction: Transaction, revision: Revision) -> Revision:
     content = await run_preemptible(_encode, revision)
     transaction.lock_timeout_ms = 0  # only another commit is waited for
     position = position_in((await transaction.claim(POSITION_KEY))[1]) + 1
-    await transaction.claim(_slot(position))
+    await transaction.claim(slot_key(position))
     transaction.put(POSITION_KEY, codec.encode(position))
-    transaction.put(_slot(position), position.to_bytes(8) + content)
+    transaction.put(slot_key(position), position.to_bytes(8) + content)
     return revision._replace(position=position)
 
 
 async def read(coordinator: Coordinator, position: int) -> tuple[Revision, Timestamp] | None:
     """A committed entry and the timestamp of its commit; None when a later entry has replaced it."""
-    timestamp, stored = await coordinator.newest(_slot(position))
-    if stored is None or int.from_bytes(stored[:8]) != position:
-        return None
-    return await run_preemptible(_decode, position, stored), Timestamp(timestamp)
+    timestamp, stored = await coordinator.newest(slot_key(position))
+    revision = await run_preemptible(entry_in, stored, position)
+    return None if revision is None else (revision, Timestamp(timestamp))
 
 
-def _slot(position: int) -> bytes:
+def slot_key(position: int) -> bytes:
+    """The key of an entry, which later entries use again."""
     return meta_key("cataloglog", position % SLOTS)
 
 
@@ -89,7 +89,10 @@ def _encode(revision: Revision) -> bytes:
     return msgspec.msgpack.encode(_Content(rows, statistics, revision.analyzed, list(revision.unseen)))
 
 
-def _decode(position: int, stored: bytes) -> Revision:
+def entry_in(stored: bytes | None, position: int) -> Revision | None:
+    """The entry that the row of its `slot_key` holds; None if that has another one."""
+    if stored is None or int.from_bytes(stored[:8]) != position:
+        return None
     content, changes = _decoder.decode(memoryview(stored)[8:]), []
     for kind, database, oid, row in content.changes:
         yield_point()
