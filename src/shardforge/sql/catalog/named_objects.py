@@ -8,10 +8,11 @@ PostgreSQL's own have such descriptors too, but they are not stored (`object_nam
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 
 
@@ -99,13 +100,13 @@ Kind = TypeVar("Kind", bound=NamedObject)
 class NamedObjects:
     """An immutable set of them."""
 
-    __slots__ = ("_by_id", "_named")
+    __slots__ = ("_by_id", "_groups", "_named")
 
     def __init__(self, found: Iterable[NamedObject] = ()) -> None:
-        self._by_id = {known.id: known for known in found}
-        self._named: dict[tuple[type, int, str], NamedObject] = {
-            (type(known), known.schema_id, known.name): known for known in self._by_id.values()
-        }
+        self._by_id: SharedMap[int, NamedObject] = SharedMap()
+        self._named: SharedMap[tuple[type, int, str], NamedObject] = SharedMap()
+        self._groups: Members = SharedMap()
+        self._apply((known.id, known) for known in found)
 
     def __iter__(self) -> Iterator[NamedObject]:
         return iter(self._by_id.values())
@@ -122,9 +123,39 @@ class NamedObjects:
 
     def changed(self, changes: Iterable[tuple[int, NamedObject | None]]) -> NamedObjects:
         """The set with objects put in, or taken out."""
-        left = self._by_id.copy()
-        for oid, found in changes:
-            left.pop(oid, None)
-            if found is not None:
-                left[oid] = found
-        return NamedObjects(left.values())
+        made = NamedObjects()
+        made._by_id, made._named, made._groups = self._by_id.copy(), self._named.copy(), self._groups.copy()
+        made._apply(changes)
+        return made
+
+    def _apply(self, changes: Iterable[tuple[int, NamedObject | None]]) -> None:
+        for oid, new in changes:
+            old = self._by_id.discard(oid)
+            # An earlier change may have given the name to another object.
+            if old is not None and self._named.get(name := (type(old), old.schema_id, old.name)) is old:
+                del self._named[name]
+            if new is not None:
+                self._by_id[oid] = self._named[type(new), new.schema_id, new.name] = new
+            move_member(self._groups, oid, _groups_of(old), _groups_of(new))
+
+    def of_kind(self, kind: type[Kind]) -> list[Kind]:
+        """The objects of one kind, the oldest first."""
+        return self._group(kind)
+
+    def of_schema(self, schema_id: int) -> list[NamedObject]:
+        """The objects of one schema, the oldest first."""
+        return self._group(("schema", schema_id))
+
+    def of_table(self, table_id: int) -> list[ExtendedStatistics]:
+        """The extended statistics of one table, the oldest first."""
+        return self._group(("table", table_id))
+
+    def _group(self, key: object) -> list[Any]:
+        return [self._by_id[oid] for oid in members(self._groups, key)]
+
+
+def _groups_of(found: NamedObject | None) -> list[object]:
+    if found is None:
+        return []
+    table = [("table", found.table)] if isinstance(found, ExtendedStatistics) else []
+    return [type(found), ("schema", found.schema_id), *table]

@@ -96,7 +96,7 @@ def _sets(catalog: CatalogSnapshot) -> tuple[NamedObjects, ...]:
 
 def objects(catalog: CatalogSnapshot, kind: type[Kind]) -> Iterator[Kind]:
     """The database's objects of one kind."""
-    return (known for some in _sets(catalog) for known in some if isinstance(known, kind))
+    return (known for some in _sets(catalog) for known in some.of_kind(kind))
 
 
 def object_by_id(catalog: CatalogSnapshot, oid: int) -> NamedObject | None:

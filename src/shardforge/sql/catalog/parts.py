@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import compress, count
-from operator import is_not
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Index, Sequence, Table, Trigger, View
+from shardforge.scheduler.shared_map import SharedMap
+from shardforge.sql.catalog.descriptors import (
+    Check,
+    Domain,
+    ForeignKey,
+    Index,
+    Sequence,
+    Table,
+    Trigger,
+    UserType,
+    View,
+)
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 
 Constraint = Index | Check | ForeignKey
 Holder = Table | Domain
+_Column = tuple[int, int]
 _Object = Table | View | Sequence | Domain
-
-
-def changed_keys(old: Mapping[Any, object], new: Mapping[Any, object]) -> list[Any]:
-    """The keys at which two maps do not hold the same object. No Python code runs for the others."""
-    return [*compress(new, map(is_not, new.values(), map(old.get, new))), *(old.keys() - new.keys())]
 
 
 def column_oid(relation_oid: int, column_id: int) -> int:
@@ -28,35 +33,36 @@ def column_oid(relation_oid: int, column_id: int) -> int:
 class Parts:
     """The parts of all objects in one snapshot. Those of unchanged objects are taken from another snapshot's."""
 
-    __slots__ = ("_holders", "constraints", "not_nulls", "owned_sequences", "row_types", "sequences", "triggers")
+    __slots__ = ("_sources", "constraints", "not_nulls", "owned_sequences", "row_types", "sequences", "triggers")
 
     def __init__(
-        self, relations: Mapping[int, Table | View | Sequence], domains: Iterable[Domain], other: Parts | None
+        self, relations: SharedMap[int, Table | View | Sequence], types: SharedMap[int, UserType], other: Parts | None
     ) -> None:
-        self.constraints: dict[int, tuple[Holder, Constraint]] = other.constraints.copy() if other else {}
-        self.not_nulls: dict[int, Table] = other.not_nulls.copy() if other else {}
-        self.triggers: dict[int, tuple[Table | View, Trigger]] = other.triggers.copy() if other else {}
-        self.row_types: dict[int, Table | View] = other.row_types.copy() if other else {}
+        self.constraints: SharedMap[int, tuple[Holder, Constraint]] = other.constraints.copy() if other else SharedMap()
+        self.not_nulls: SharedMap[int, Table] = other.not_nulls.copy() if other else SharedMap()
+        self.triggers: SharedMap[int, tuple[Table | View, Trigger]] = other.triggers.copy() if other else SharedMap()
+        self.row_types: SharedMap[int, Table | View] = other.row_types.copy() if other else SharedMap()
         """Relations by the oid of their row type, and by the oid of its array type."""
-        self.sequences: dict[tuple[int, int], tuple[Sequence, ...]] = other.sequences.copy() if other else {}
-        """The sequences that each column owns, in the snapshot's order, by table and column."""
-        self.owned_sequences: dict[tuple[int, int], Sequence] = other.owned_sequences.copy() if other else {}
+        self.sequences: SharedMap[_Column, tuple[Sequence, ...]] = other.sequences.copy() if other else SharedMap()
+        """The sequences that each column owns: that of its identity, and then the oldest first."""
+        self.owned_sequences: SharedMap[_Column, Sequence] = other.owned_sequences.copy() if other else SharedMap()
         """The first of those."""
-        self._holders: dict[int, _Object] = {domain.id: domain for domain in (*INFORMATION_DOMAINS, *domains)}
-        self._holders.update(zip(relations, relations.values(), strict=True))
-        before = other._holders if other else {}
-        changed = changed_keys(before, self._holders)
-        gone = [before[oid] for oid in changed if oid in before]
-        come = [self._holders[oid] for oid in changed if oid in self._holders]
+        self._sources: tuple[SharedMap[int, Any], ...] = (relations, types)
+        gone: list[_Object] = []
+        come: list[_Object] = [] if other else list(INFORMATION_DOMAINS)
+        for old, new in zip(other._sources if other else (SharedMap(), SharedMap()), self._sources, strict=True):
+            changed = new.changed_keys(old)
+            gone += [one for one in map(old.get, changed) if isinstance(one, _Object)]
+            come += [one for one in map(new.get, changed) if isinstance(one, _Object)]
         for holder in gone:
             for entries, oid, _ in self._entries(holder):
-                entries.pop(oid, None)
+                entries.discard(oid)
         for holder in come:
             for entries, oid, entry in self._entries(holder):
                 entries[oid] = entry
-        self._place_sequences([one for one in (*gone, *come) if isinstance(one, Sequence)])
+        self._place_sequences([one for one in (*gone, *come) if isinstance(one, Sequence)], relations)
 
-    def _entries(self, holder: _Object) -> Iterator[tuple[dict[int, Any], int, object]]:
+    def _entries(self, holder: _Object) -> Iterator[tuple[SharedMap[int, Any], int, object]]:
         """The map, the key and the value of each part of an object."""
         if isinstance(holder, Domain):
             yield from ((self.constraints, check.oid, (holder, check)) for check in holder.checks)
@@ -68,17 +74,16 @@ class Parts:
                 yield from ((self.constraints, oid, (holder, one)) for oid, one in _constraints(holder))
                 yield from ((self.not_nulls, column_oid(holder.id, c.id), holder) for c in holder.columns if c.not_null)
 
-    def _place_sequences(self, changed: list[Sequence]) -> None:
+    def _place_sequences(self, changed: list[Sequence], relations: Mapping[int, object]) -> None:
         """Renew the entries of the columns that own or owned these sequences."""
-        order = dict(zip(self._holders, count())) if changed else {}
         for sequence in changed:
             column = sequence.owned_by
             if column is None:
                 continue
-            owned = [one for one in (*self.sequences.pop(column, ()), sequence) if self._holders.get(one.id) is one]
-            self.owned_sequences.pop(column, None)
+            owned = [one for one in (*self.sequences.pop(column, ()), sequence) if relations.get(one.id) is one]
+            self.owned_sequences.discard(column)
             if owned:
-                owned.sort(key=lambda one: order[one.id])
+                owned.sort(key=lambda one: (not one.identity, one.id))
                 self.sequences[column], self.owned_sequences[column] = tuple(owned), owned[0]
 
 

@@ -1,40 +1,31 @@
-"""An index from an oid to the relations that name it. Snapshots pass it on, so DDL reads no other relations."""
+"""An index from a key to the objects that name it. Snapshots pass it on, so DDL reads no other objects."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
+from typing import Any
 
-from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.descriptors import Sequence, Table, View
-from shardforge.sql.catalog.parts import changed_keys
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member
+from shardforge.scheduler.yielding import yield_point
 
 
 class Referrers:
-    """The ids of relations, by the oids that `named` finds in them."""
+    """The oids of objects, by the keys that a function finds in them. Immutable."""
 
-    __slots__ = ("_relations", "_users", "named")
+    __slots__ = ("_users", "objects")
 
     def __init__(
-        self,
-        named: Callable[[Table | View | Sequence], set[int]],
-        relations: Mapping[int, Table | View | Sequence],
-        other: Referrers | None,
+        self, named: Callable[[Any], Iterable[object]], objects: SharedMap[int, Any], other: Referrers | None
     ) -> None:
-        """`other` is the index of another snapshot. Only the relations that differ from its own are read."""
-        self.named = named
-        self._relations: dict[int, Table | View | Sequence] = dict(relations)
-        self._users: dict[int, frozenset[int]] = other._users.copy() if other else {}
-        before = other._relations if other else {}
-        switched: dict[int, set[int]] = {}
-        for user in changed_keys(before, relations):
+        """`other` is the index of another snapshot. Only the objects that differ from its own are read."""
+        self.objects = objects
+        self._users: Members = other._users.copy() if other else SharedMap()
+        before: SharedMap[int, Any] = other.objects if other else SharedMap()
+        for oid in objects.changed_keys(before):
             yield_point()
-            old, new = (named(some[user]) if user in some else set() for some in (before, relations))
-            for oid in old ^ new:
-                switched.setdefault(oid, set()).add(user)
-        for oid, users in each(switched.items()):
-            if left := self._users.pop(oid, frozenset()) ^ users:
-                self._users[oid] = left
+            old, new = (named(some[oid]) if oid in some else () for some in (before, objects))
+            move_member(self._users, oid, old, new)
 
-    def of(self, oid: int) -> list[int]:
-        """The ids of the relations that name it, in rising order."""
-        return sorted(self._users.get(oid, ()))
+    def of(self, keys: Iterable[object]) -> list[Any]:
+        """The objects that name any of the keys, the oldest first."""
+        return [self.objects[oid] for oid in sorted({oid for key in keys for oid in members(self._users, key)})]

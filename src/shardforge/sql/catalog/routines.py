@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
 from shardforge.sql.catalog.routine_parts import Cast, Operator, Parameter
@@ -92,11 +93,12 @@ class RoutineIndex:
     A function of PostgreSQL's own is stored only to keep the operators and casts that call it, and is none of them.
     """
 
-    __slots__ = ("_by_id", "_by_name", "_called", "casts")
+    __slots__ = ("_by_id", "_by_name", "_called", "_in_schema", "casts")
 
     def __init__(self, routines: Iterable[Routine] = ()) -> None:
-        self._by_id: dict[int, Known] = {}
-        self._by_name: dict[str, list[Known]] = {}
+        self._by_id: SharedMap[int, Known] = SharedMap()
+        self._by_name: SharedMap[str, list[Known]] = SharedMap()
+        self._in_schema: Members = SharedMap()
         self._called: dict[int, Known] = {}
         """The routines that operators or casts call."""
         self.casts: Mapping[tuple[int, int], tuple[Known, Cast]] = {}
@@ -107,15 +109,17 @@ class RoutineIndex:
         """The index with other definitions of routines, or without them."""
         made = RoutineIndex()
         made._by_id, made._by_name, made._called = self._by_id.copy(), self._by_name.copy(), self._called.copy()
+        made._in_schema = self._in_schema.copy()
         made._apply(changes)
         return made
 
     def _apply(self, changes: Iterable[tuple[int, Routine | None]]) -> None:
         names = self._by_name  # its lists are replaced, as other indexes share them
         for oid, routine in changes:
-            before = self._by_id.pop(oid, None)
+            before = self._by_id.discard(oid)
             self._called.pop(oid, None)
             if before is not None and oid >= FIRST_USER_OID:
+                move_member(self._in_schema, oid, (before.routine.schema_id,), ())
                 name = before.routine.name
                 names[name] = [known for known in names[name] if known is not before]
                 if not names[name]:
@@ -125,12 +129,26 @@ class RoutineIndex:
                 if routine.operators or routine.casts:
                     self._called[oid] = known
                 if oid >= FIRST_USER_OID:
+                    move_member(self._in_schema, oid, (), (routine.schema_id,))
                     names[routine.name] = [*names.get(routine.name, ()), known]
         called = self._called.values()
         self.casts = {(cast.source, cast.target): (known, cast) for known in called for cast in known.routine.casts}
 
     def __iter__(self) -> Iterator[Known]:
         return (known for known in self._by_id.values() if known.routine.id >= FIRST_USER_OID)
+
+    @property
+    def by_id(self) -> SharedMap[int, Known]:
+        """Every stored routine, by its oid."""
+        return shared(self._by_id)
+
+    def of_schema(self, schema_id: int) -> list[Routine]:
+        """The routines of one schema, the oldest first."""
+        return [self._by_id[oid].routine for oid in members(self._in_schema, schema_id)]
+
+    def called(self) -> list[Routine]:
+        """The stored routines that operators or casts call."""
+        return [known.routine for known in self._called.values()]
 
     def get(self, oid: int) -> Known | None:
         """The routine with an oid."""
@@ -156,4 +174,5 @@ class RoutineIndex:
 
     def named(self, name: str) -> list[Known]:
         """The routines of that name, in any schema."""
-        return self._by_name.get(name, [])
+        found: list[Known] = self._by_name.get(name, [])
+        return found

@@ -2,7 +2,8 @@
 
 A committed DDL makes a new snapshot with a higher `version`; a session's own uncommitted DDL is an overlay: the
 committed snapshot plus `changes`. No two snapshots with different contents ever have the same version in one
-process. Look-ups are dictionary look-ups.
+process. A snapshot shares its maps with the one that it was made from (`SharedMap`), so a change costs by its size.
+Objects are listed in the order of their oids.
 
 Names resolve as in PostgreSQL: a session's temporary schema first (relations only), then pg_catalog, then the
 search path, unless the path names one of the two explicitly. Source: PostgreSQL 15, src/backend/catalog/namespace.c.
@@ -11,21 +12,19 @@ search path, unless the path names one of the two explicitly. Source: PostgreSQL
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import count
-from typing import Any, Final, NamedTuple, TypeAlias, get_args
+from typing import Any, Final, TypeAlias, TypeVar, get_args
 
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError
-from shardforge.ids import TableId
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
     CompositeType,
     Database,
     Domain,
     Enum,
     Extension,
-    Index,
-    RangeType,
     Role,
     Routine,
     Schema,
@@ -35,20 +34,21 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.extensions import Extensions
+from shardforge.sql.catalog.kinds import KIND_OF as KIND_OF
+from shardforge.sql.catalog.kinds import Change as Change
+from shardforge.sql.catalog.kinds import Descriptor as Descriptor
+from shardforge.sql.catalog.kinds import IndexRelation as IndexRelation
+from shardforge.sql.catalog.kinds import Relation as Relation
+from shardforge.sql.catalog.kinds import StoredRelation as StoredRelation
 from shardforge.sql.catalog.named_objects import (
-    Collation,
-    ExtendedStatistics,
     NamedObject,
     NamedObjects,
-    SearchConfiguration,
-    SearchDictionary,
 )
 from shardforge.sql.catalog.parts import Parts
 from shardforge.sql.catalog.referrers import Referrers
 from shardforge.sql.catalog.relations import VirtualTable, VirtualTables
-from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import PREDEFINED
-from shardforge.sql.catalog.routines import RoutineIndex
+from shardforge.sql.catalog.routines import Known, RoutineIndex
 from shardforge.sql.catalog.statistics import DatabaseStatistics, TableStatistics
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.catalog.usertypes import UserTypes
@@ -56,9 +56,24 @@ from shardforge.sql.pgdata import INFORMATION_SCHEMA as INFORMATION
 from shardforge.sql.pgdata import extension_of
 from shardforge.sql.types.registry import extension_type
 
+T = TypeVar("T")
+Named: TypeAlias = Callable[[T], Iterable[object]]
+"""Finds the keys under which an object stands in an index."""
+
 _versions = count(1)
 
-MAPS: Final = ("_by_name", "_databases", "_indexes", "_relations", "_roles", "_row_types", "_schema_names", "_schemas")
+MAPS: Final = (
+    "_by_name",
+    "_databases",
+    "_in_schema",
+    "_indexes",
+    "_relations",
+    "_role_names",
+    "_roles",
+    "_row_types",
+    "_schema_names",
+    "_schemas",
+)
 SETS: Final = ("database", "extensions", "objects", "routines", "user_types")
 """These attributes of a snapshot hold all its definitions. A change edits a copy of a map, and replaces a set."""
 
@@ -75,68 +90,7 @@ SYSTEM_SCHEMAS: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class IndexRelation:
-    """An index seen as a relation, with the table that it belongs to."""
-
-    table: Table
-    index: Index
-
-    @property
-    def id(self) -> TableId:
-        """The index's oid."""
-        return self.index.id
-
-    @property
-    def name(self) -> str:
-        """The index's name."""
-        return self.index.name
-
-    @property
-    def schema_id(self) -> int:
-        """An index lives in its table's schema."""
-        return self.table.schema_id
-
-
-StoredRelation: TypeAlias = Table | View | SequenceDescriptor
-Relation: TypeAlias = Table | View | SequenceDescriptor | IndexRelation | VirtualTable
-Descriptor: TypeAlias = (
-    Table | View | SequenceDescriptor | UserType | Extension | Routine | NamedObject | Schema | Database | Role
-)
-
-KIND_OF: Final[dict[type, str]] = {
-    Table: "relation",
-    View: "relation",
-    SequenceDescriptor: "relation",
-    Schema: "schema",
-    Database: "database",
-    Role: "role",
-    Enum: "type",
-    Domain: "type",
-    RangeType: "type",
-    CompositeType: "type",
-    Extension: "extension",
-    Routine: "routine",
-    SearchConfiguration: "text search configuration",
-    SearchDictionary: "text search dictionary",
-    Collation: "collation",
-    ExtendedStatistics: "statistics object",
-    Publication: "publication",
-    Subscription: "subscription",
-}
-
-
 _NAMED: Final = {KIND_OF[kind] for kind in get_args(NamedObject)}
-
-
-class Change(NamedTuple):
-    """One object's new descriptor, or None when it is gone. `kind` as in KIND_OF."""
-
-    kind: str
-    database_id: int
-    """0 for databases and roles, which all databases share."""
-    id: int
-    descriptor: Descriptor | None
 
 
 class CatalogSnapshot:
@@ -146,7 +100,6 @@ class CatalogSnapshot:
         *MAPS,
         *SETS,
         "_parts",
-        "_referrers",
         "base_version",
         "changes",
         "definitions_version",
@@ -185,20 +138,23 @@ class CatalogSnapshot:
         self.routines = RoutineIndex(routines)
         self.objects = NamedObjects(objects)
         self.user_types = UserTypes(types)
-        self._relations: dict[int, StoredRelation] = {}
-        self._by_name: dict[tuple[int, str], StoredRelation | IndexRelation] = {}
-        self._indexes: dict[int, IndexRelation] = {}
-        self._row_types: dict[int, StoredRelation] = {}
-        self._schemas: dict[int, Schema] = {}
-        self._schema_names: dict[str, Schema] = {}
-        self._databases = dict(databases)
-        self._roles = {**PREDEFINED, **roles}
-        self._parts: Parts | None = None
-        self._referrers: Referrers | None = None
+        self._relations: SharedMap[int, StoredRelation] = SharedMap()
+        self._by_name: SharedMap[tuple[int, str], StoredRelation | IndexRelation] = SharedMap()
+        self._in_schema: Members = SharedMap()
+        self._indexes: SharedMap[int, IndexRelation] = SharedMap()
+        self._row_types: SharedMap[int, StoredRelation] = SharedMap()
+        self._schemas: SharedMap[int, Schema] = SharedMap()
+        self._schema_names: SharedMap[str, Schema] = SharedMap()
+        self._databases = SharedMap(databases)
+        self._roles = SharedMap({**PREDEFINED, **roles})
+        self._role_names = SharedMap({role.name: role for role in self._roles.values()})
         for schema in schemas.values():
             self._add_schema(schema)
         for relation in relations.values():
-            self._add_relation(relation)
+            self._put_relation(relation.id, relation)
+        # Later snapshots only bring the parts up to date, so no statement has to make those of all objects.
+        self._parts: Parts | None = Parts(self._relations, self.user_types.by_id, None)
+        self.derived[Parts] = self._parts
 
     # ---- derived snapshots -----------------------------------------------------------------------
 
@@ -231,21 +187,33 @@ class CatalogSnapshot:
     def _copy(self) -> CatalogSnapshot:
         copy = CatalogSnapshot.__new__(CatalogSnapshot)
         for name in self.__slots__:
-            setattr(copy, name, getattr(self, name).copy() if name in MAPS else getattr(self, name))
+            setattr(copy, name, getattr(self, name))
         copy.version = next(_versions)
-        copy._parts = copy._referrers = None
+        copy._parts = None
         return copy
 
     def _apply(self, changes: Iterable[Change]) -> None:
+        """Edit copies of the maps. One that stays as it was is the same object again, which its readers can see."""
         self.definitions_version = self.version
+        before = {name: getattr(self, name) for name in MAPS}
+        for name, known in before.items():
+            setattr(self, name, known.copy())
+        self._edit(changes)
+        for name, known in before.items():
+            if getattr(self, name).is_copy_of(known):
+                setattr(self, name, known)
+
+    def _edit(self, changes: Iterable[Change]) -> None:
         sets: dict[str, list[tuple[int, Any]]] = {}  # each of these is copied once, however many changes it has
         for kind, database_id, oid, descriptor in changes:
             if kind == "role":
-                self._roles.pop(oid, None)
+                role = self._roles.discard(oid)
+                if role is not None and self._role_names.get(role.name) is role:
+                    del self._role_names[role.name]
                 if isinstance(descriptor, Role):
-                    self._roles[oid] = descriptor
+                    self._roles[oid] = self._role_names[descriptor.name] = descriptor
             elif kind == "database":
-                self._databases.pop(oid, None)
+                self._databases.discard(oid)
                 if isinstance(descriptor, Database):
                     self._databases[oid] = descriptor
                     if oid == self.database.id:
@@ -253,12 +221,10 @@ class CatalogSnapshot:
             elif database_id != self.database.id:
                 continue
             elif kind == "relation":
-                self._remove_relation(oid)
-                if isinstance(descriptor, (Table, View, SequenceDescriptor)):
-                    self._add_relation(descriptor)
+                self._put_relation(oid, descriptor if isinstance(descriptor, StoredRelation) else None)
                 self.statistics = self.statistics.after_ddl(oid, self.table_by_id)
             elif kind == "schema":
-                old = self._schemas.pop(oid, None)
+                old = self._schemas.discard(oid)
                 if old is not None and self._schema_names.get(old.name) is old:
                     del self._schema_names[old.name]
                 if isinstance(descriptor, Schema):
@@ -278,6 +244,14 @@ class CatalogSnapshot:
         self._schemas[schema.id] = schema
         self._schema_names[schema.name] = schema
 
+    def _put_relation(self, oid: int, new: StoredRelation | None) -> None:
+        old = self._relations.discard(oid)
+        if old is not None:
+            self._forget_relation(old)
+        if new is not None:
+            self._add_relation(new)
+        move_member(self._in_schema, oid, (old.schema_id,) if old else (), (new.schema_id,) if new else ())
+
     def _add_relation(self, relation: StoredRelation) -> None:
         self._relations[relation.id] = relation
         self._by_name[relation.schema_id, relation.name] = relation
@@ -290,17 +264,14 @@ class CatalogSnapshot:
         if not isinstance(relation, SequenceDescriptor) and relation.type_oid:
             self._row_types[relation.type_oid] = relation
 
-    def _remove_relation(self, oid: int) -> None:
-        old = self._relations.pop(oid, None)
-        if old is None:
-            return
-        self._forget_name(old.schema_id, old.name, oid)
+    def _forget_relation(self, old: StoredRelation) -> None:
+        self._forget_name(old.schema_id, old.name, old.id)
         if isinstance(old, Table):
             for index in old.indexes:
-                self._indexes.pop(index.id, None)
+                self._indexes.discard(index.id)
                 self._forget_name(old.schema_id, index.name, index.id)
         if not isinstance(old, SequenceDescriptor):
-            self._row_types.pop(old.type_oid, None)
+            self._row_types.discard(old.type_oid)
 
     def _forget_name(self, schema_id: int, name: str, oid: int) -> None:
         """Remove a name unless a later change of the same batch gave it to another object."""
@@ -380,10 +351,16 @@ class CatalogSnapshot:
         """The sequence of an identity column."""
         return next((one for one in self.parts.sequences.get((table_id, attnum), ()) if one.identity), None)
 
+    def sequences_of(self, owner: StoredRelation) -> list[SequenceDescriptor]:
+        """The sequences that the columns of a relation own, the oldest first."""
+        columns = () if isinstance(owner, SequenceDescriptor) else owner.columns
+        found = [one for column in columns for one in self.parts.sequences.get((owner.id, column.id), ())]
+        return sorted(found, key=lambda one: one.id)
+
     @property
-    def relations_by_id(self) -> Mapping[int, StoredRelation]:
+    def relations_by_id(self) -> SharedMap[int, StoredRelation]:
         """Every stored table, view and sequence, by its oid."""
-        return self._relations
+        return shared(self._relations)
 
     def relations(self) -> Iterator[StoredRelation]:
         """Every stored table, view and sequence of the database."""
@@ -409,14 +386,31 @@ class CatalogSnapshot:
     def parts(self) -> Parts:
         """The objects that live in the descriptors of relations and domains."""
         if self._parts is None:
-            self._parts = self.derived[Parts] = Parts(self._relations, self.domains(), self.derived.get(Parts))
+            self._parts = Parts(self.relations_by_id, self.user_types.by_id, self.derived[Parts])
+            self.derived[Parts] = self._parts
         return self._parts
 
-    def referring(self, oid: int, named: Callable[[StoredRelation], set[int]]) -> list[StoredRelation]:
-        """The relations that name an oid, the oldest first. Later snapshots take over what the first call finds out."""
-        if self._referrers is None or self._referrers.named is not named:
-            self._referrers = self.derived[named] = Referrers(named, self._relations, self.derived.get(named))
-        return [self._relations[user] for user in self._referrers.of(oid)]
+    def referring(self, keys: Iterable[object], named: Named[StoredRelation]) -> list[StoredRelation]:
+        """The relations in which `named` finds one of the keys, the oldest first.
+
+        `named` must be a lasting function: its first call makes an index, which later snapshots take over.
+        """
+        return self._referrers(named, self.relations_by_id).of(keys)
+
+    def types_referring(self, keys: Iterable[object], named: Named[UserType]) -> list[UserType]:
+        """As `referring`, for types."""
+        return self._referrers(named, self.user_types.by_id).of(keys)
+
+    def routines_referring(self, keys: Iterable[object], named: Named[Known]) -> list[Routine]:
+        """As `referring`, for the routines of users."""
+        found: list[Known] = self._referrers(named, self.routines.by_id).of(keys)
+        return [known.routine for known in found if known.routine.id >= FIRST_USER_OID]
+
+    def _referrers(self, named: Named[Any], objects: SharedMap[int, Any]) -> Referrers:
+        found: Referrers | None = self.derived.get(named)
+        if found is None or found.objects is not objects:
+            found = self.derived[named] = Referrers(named, objects, found)
+        return found
 
     def triggered(self) -> Iterator[Table | View]:
         """Every table and view with triggers."""
@@ -427,8 +421,12 @@ class CatalogSnapshot:
         return iter([r for r in self.relations() if type(r) is SequenceDescriptor])
 
     def relations_of_schema(self, schema_id: int) -> list[StoredRelation]:
-        """The stored relations of one schema."""
-        return [r for r in self._relations.values() if r.schema_id == schema_id]
+        """The stored relations of one schema, the oldest first."""
+        return [self._relations[oid] for oid in members(self._in_schema, schema_id)]
+
+    def schema_size(self, schema_id: int) -> int:
+        """The number of stored relations in one schema."""
+        return len(self._in_schema.get(schema_id, ()))
 
     def is_visible(self, relation: Relation, search_path: Sequence[str]) -> bool:
         """Whether the relation's bare name means it."""
@@ -575,7 +573,7 @@ class CatalogSnapshot:
 
     def role_named(self, name: str) -> Role | None:
         """The role of that name."""
-        return next((r for r in self._roles.values() if r.name == name), None)
+        return self._role_names.get(name)
 
     def role_by_id(self, oid: int) -> Role | None:
         """The role with an oid."""

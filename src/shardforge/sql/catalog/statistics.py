@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.encoding.keys import meta_key
+from shardforge.scheduler.shared_map import shared
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.storage.rows.rowcodec import RowCodec
 
@@ -106,11 +107,11 @@ class DatabaseStatistics:
         self, statistics: Mapping[int, TableStatistics], table_of: Callable[[int], Table | None], *, committed: bool
     ) -> DatabaseStatistics:
         """These with new statistics of some tables, as far as they fit the tables."""
-        tables = dict(self._tables)
+        tables = shared(self._tables).copy()
         for oid, found in statistics.items():
             table = table_of(oid)
             if table is None or (fitted := found.fitted(table)) is None:
-                tables.pop(oid, None)
+                tables.discard(oid)
             else:
                 tables[oid] = fitted
         return DatabaseStatistics(tables, self.uncommitted if committed else {**self.uncommitted, **statistics})
@@ -118,7 +119,9 @@ class DatabaseStatistics:
     def after_ddl(self, oid: int, table_of: Callable[[int], Table | None]) -> DatabaseStatistics:
         """These without what no longer describes a relation that has changed or gone."""
         found = self._tables.get(oid)
-        return self if found is None else self.renewed({oid: found}, table_of, committed=True)
+        if found is None or ((table := table_of(oid)) is not None and found.fitted(table) is found):
+            return self
+        return self.renewed({oid: found}, table_of, committed=True)
 
     def committed(self) -> DatabaseStatistics:
         """These as everybody's."""

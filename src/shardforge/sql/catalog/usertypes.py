@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from shardforge.encoding.storedtypes import RANGE_OIDS, multirange_of
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, EnumLabel, RangeType, UserType
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 
@@ -34,11 +35,12 @@ _SYSTEM_NAMES: Final = {
 class UserTypes:
     """An immutable set of types. The domains of information_schema are found in it, but not listed."""
 
-    __slots__ = ("_by_id", "_committed", "_named")
+    __slots__ = ("_by_id", "_committed", "_in_schema", "_named")
 
     def __init__(self, found: Iterable[UserType] = ()) -> None:
-        self._by_id: dict[int, UserType] = {}
-        self._named: dict[tuple[int, str], int] = {}
+        self._by_id: SharedMap[int, UserType] = SharedMap()
+        self._named: SharedMap[tuple[int, str], int] = SharedMap()
+        self._in_schema: Members = SharedMap()
         self._committed = self._by_id
         """The types as others know them."""
         for known in found:
@@ -46,17 +48,28 @@ class UserTypes:
 
     def _add(self, known: UserType) -> None:
         self._by_id[known.id] = known
+        move_member(self._in_schema, known.id, (), (known.schema_id,))
         for name, oid in named_types(known):
             self._named[known.schema_id, name] = oid
 
     def _remove(self, known: UserType) -> None:
         del self._by_id[known.id]
+        move_member(self._in_schema, known.id, (known.schema_id,), ())
         for name, oid in named_types(known):
             if self._named.get((known.schema_id, name)) == oid:  # else an earlier change gave the name to another
                 del self._named[known.schema_id, name]
 
     def __iter__(self) -> Iterator[UserType]:
         return iter(self._by_id.values())
+
+    @property
+    def by_id(self) -> SharedMap[int, UserType]:
+        """Every type, by its oid."""
+        return shared(self._by_id)
+
+    def of_schema(self, schema_id: int) -> list[UserType]:
+        """The types of one schema, the oldest first."""
+        return [self._by_id[oid] for oid in members(self._in_schema, schema_id)]
 
     def get(self, oid: int) -> UserType | None:
         """The type with an oid, or the one that an array or multirange type belongs to."""
@@ -68,11 +81,10 @@ class UserTypes:
         found = self._named.get((schema_id, name)) or _SYSTEM_NAMES.get((schema_id, name), 0)
         if found or not name.startswith("_"):
             return found
-        for known in self:
-            if known.schema_id == schema_id:
-                for own, oid in named_types(known):
-                    if self.array_name(schema_id, own) == name:
-                        return oid + 1
+        for known in self.of_schema(schema_id):
+            for own, oid in named_types(known):
+                if self.array_name(schema_id, own) == name:
+                    return oid + 1
         return 0
 
     def is_array_name(self, schema_id: int, name: str) -> bool:
@@ -90,6 +102,7 @@ class UserTypes:
         """The set with types put in, or taken out, by a transaction that has not committed yet."""
         made = UserTypes()
         made._by_id, made._named, made._committed = self._by_id.copy(), self._named.copy(), self._committed
+        made._in_schema = self._in_schema.copy()
         for oid, found in changes:
             if oid in made._by_id:
                 made._remove(made._by_id[oid])
@@ -103,6 +116,7 @@ class UserTypes:
             return self
         made = UserTypes()
         made._by_id, made._named, made._committed = self._by_id, self._named, self._by_id
+        made._in_schema = self._in_schema
         return made
 
     def is_safe(self, enum: Enum, label: EnumLabel) -> bool:

@@ -299,10 +299,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
     if schema.id == relation.schema_id:
         return _TAG[kind]
     views = await DependentViews.of(ddl, relation.id)
-    moved = [
-        relation,
-        *(s for s in ddl.catalog.sequences() if s.owned_by and s.owned_by[0] == relation.id),
-    ]
+    moved = [relation, *ddl.catalog.sequences_of(relation)]
     names = [r.name for r in moved]
     if isinstance(relation, Table):
         names += [index.name for index in build.public_indexes(relation)]

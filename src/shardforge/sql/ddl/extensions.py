@@ -16,6 +16,7 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.privileges.grants import grant
 from shardforge.sql.ddl.usertypes.domains import create_domain
 from shardforge.sql.ddl.views.query import DependentViews
@@ -146,13 +147,11 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
     before = ddl.catalog.schema_by_id(found.schema_id)
     views = await DependentViews.of(ddl, word=None if before is None else before.name)
     await ddl.put(replace(found, schema_id=schema.id))
-    for domain in ddl.catalog.domains():
-        if domain.extension == found.name:
-            await ddl.put(replace(domain, schema_id=schema.id))
+    for domain in Mentions(ddl.catalog).domains_of_extension(found.name):
+        await ddl.put(replace(domain, schema_id=schema.id))
     await views.renew(ddl)
-    for view in ddl.catalog.views():
-        if view.extension == found.name:
-            await ddl.put(replace(view, schema_id=schema.id))
+    for view in Mentions(ddl.catalog).views_of_extension(found.name):
+        await ddl.put(replace(view, schema_id=schema.id))
 
 
 async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:

@@ -3,19 +3,23 @@
 A table consists of sections. A section has one group of rows, or one for each relation. A group serves every snapshot
 that gives the answers from which it was made, so uncommitted DDL and rollbacks need no case of their own.
 
+The groups of relations are bounded: those that were used longest ago are given up, and made again when they are wanted.
+A listing knows which relations have a value in a column, and holds no rows.
+
 Sessions share all of this, and may yield anywhere. So nothing is stored before it is complete, and nothing that was
 stored is edited, except that a cache gains or loses an entry.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import count
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.parts import changed_keys
 from shardforge.sql.catalog.relations import Rows, VirtualContext, VirtualSettings, Wanted
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.stored.shown import Reader
@@ -25,6 +29,10 @@ Row: TypeAlias = tuple[Any, ...]
 
 LISTINGS_MAX: Final = 3
 """The snapshots for which a section keeps a listing. Sessions with uncommitted DDL each have their own."""
+ROWS_MAX: Final = 60_000
+"""The rows of relations that a database keeps. They take about 30 MB."""
+_GROUP_ROWS: Final = 3
+"""A group itself takes as much memory as this number of rows."""
 SCANNED_MAX: Final = 32
 """A group with more rows is searched by an index."""
 
@@ -66,7 +74,9 @@ class _Sources(NamedTuple):
 
 
 def _matching(index: Mapping[Any, Collection[int]], wanted: Wanted) -> list[Collection[int]]:
-    values = index.keys() - wanted.values if wanted.negated else wanted.values
+    values: Iterable[Any] = wanted.values
+    if wanted.negated:
+        values = set(index.unordered() if isinstance(index, SharedMap) else index) - wanted.values
     return [index[value] for value in each(values) if value in index]
 
 
@@ -79,12 +89,14 @@ def _candidates(index_of: Callable[[int], Mapping[Any, Collection[int]]], wanted
 class _Group:
     """Rows that are made together, and what they were made from."""
 
-    __slots__ = ("_indexes", "_prints", "reads", "relation", "rows")
+    __slots__ = ("_indexes", "_prints", "_version", "reads", "relation", "rows")
 
     def __init__(self, section: Section, ctx: VirtualContext, relation: StoredRelation | None) -> None:
         noting = NotingSnapshot(ctx.snapshot, relation)
         self.relation = relation
         self.reads = noting.reads
+        self._version = ctx.snapshot.version
+        """The version of the last snapshot in which they held."""
         self.rows: list[Row] = []
         self._prints = False
         self._indexes: dict[int, dict[Any, list[int]]] = {}
@@ -92,6 +104,12 @@ class _Group:
             self.rows.append(row)
             self._prints = self._prints or Printed in map(type, row)
             yield_point()
+
+    def serves(self, snapshot: CatalogSnapshot) -> bool:
+        if snapshot.version != self._version and not still_hold(self.reads, snapshot):
+            return False
+        self._version = snapshot.version
+        return True
 
     def find(self, ctx: VirtualContext, wanted: Sequence[Wanted]) -> Iterable[Row]:
         rows = self.rows
@@ -111,132 +129,120 @@ class _Group:
         return index
 
 
-class _Index(NamedTuple):
-    """The oids of relations, by keys that their groups have."""
+class _Groups:
+    """The latest groups of one database."""
 
-    groups: Mapping[int, _Group]
-    oids: dict[Any, set[int]]
+    def __init__(self) -> None:
+        self._whole: dict[Section, _Group] = {}
+        """The group of each section that is not divided."""
+        self._of_relations: OrderedDict[tuple[Section, int], _Group] = OrderedDict()
+        self._rows = 0
 
-    def over(self, groups: Mapping[int, _Group], keys_of: Callable[[_Group], Iterable[Any]]) -> _Index:
-        """The index of other groups. Only those that differ are read."""
-        if groups is self.groups:
-            return self
-        edited: dict[Any, set[int]] = {}
-        for oid in changed_keys(self.groups, groups):
-            yield_point()
-            old, new = (set(keys_of(some[oid])) if oid in some else set() for some in (self.groups, groups))
-            for key in old ^ new:
-                if key not in edited:
-                    edited[key] = set(self.oids.get(key, ()))
-                edited[key] ^= {oid}
-        oids = self.oids | edited
-        for key, left in each(edited.items()):
-            if not left:
-                del oids[key]
-        return _Index(groups, oids)
+    def whole(self, section: Section, ctx: VirtualContext) -> _Group:
+        group = self._whole.get(section)
+        if group is None or not group.serves(ctx.snapshot):
+            group = self._whole[section] = _Group(section, ctx, None)
+        return group
+
+    def of(self, section: Section, ctx: VirtualContext, relation: StoredRelation) -> _Group:
+        key, groups = (section, relation.id), self._of_relations
+        group = groups.get(key)
+        if group is None or group.relation is not relation or not group.serves(ctx.snapshot):
+            group = _Group(section, ctx, relation)
+        if (known := groups.pop(key, None)) is not None:  # another session may have stored one meanwhile
+            self._rows -= len(known.rows) + _GROUP_ROWS
+        groups[key] = group
+        self._rows += len(group.rows) + _GROUP_ROWS
+        while self._rows > ROWS_MAX:
+            self._rows -= len(groups.popitem(last=False)[1].rows) + _GROUP_ROWS
+        return group
 
 
-_NO_INDEX: Final = _Index({}, {})
+_READS: Final = -2
+_HAS_ROWS: Final = -1
+"""A listing indexes these two as it does columns: what each group has read, and whether it has rows."""
+
+
+def _keys_of(group: _Group, place: int) -> tuple[Any, ...]:
+    if place == _READS:
+        return tuple(group.reads)
+    if place == _HAS_ROWS:
+        return (True,) if group.rows else ()
+    return tuple({row[place] for row in group.rows})
 
 
 class _Listing:
-    """The groups of all relations of one snapshot."""
+    """The relations of one snapshot, by the values that their groups have in some columns."""
 
-    def __init__(
-        self,
-        version: int,
-        relations: Mapping[int, StoredRelation],
-        readers: _Index,
-        sources: dict[str, Any],
-        indexes: dict[int, _Index],
-    ) -> None:
-        self.version = version
-        self.relations = relations
-        self.groups = readers.groups
-        self._order = dict(zip(relations, count()))
-        self._readers = readers
-        self._sources = sources
+    def __init__(self, places: Iterable[int]) -> None:
+        self.version = 0
+        self.indexes: dict[int, Members] = {place: SharedMap() for place in sorted({_READS, _HAS_ROWS, *places})}
+        self._relations: SharedMap[int, StoredRelation] = SharedMap()
+        self._keys: SharedMap[int, tuple[tuple[Any, ...], ...]] = SharedMap()
+        """The keys of each relation in each of the indexes."""
+        self._sources: dict[str, Any] = {}
         """The snapshot's attributes that any group has read."""
-        self._indexes = indexes
-        """By column. Those of an earlier listing are brought up to date when they are used."""
 
     def followed_by(self, snapshot: CatalogSnapshot, group_of: Callable[[StoredRelation], _Group]) -> _Listing:
-        """The listing of another snapshot, which shares the groups that their differences do not touch."""
-        relations, groups, paths = snapshot.relations_by_id, dict(self.groups), set(self._sources)
+        """The listing of another snapshot. Only the groups that their differences touch are read."""
+        made, paths = _Listing(()), set(self._sources)
+        made.version, made._relations, made._keys = snapshot.version, snapshot.relations_by_id, self._keys.copy()
+        made.indexes = {place: index.copy() for place, index in self.indexes.items()}
+        nothing = ((),) * len(made.indexes)
         for oid in sorted(self._outdated(snapshot)):
             yield_point()
-            if oid in relations:
-                group = groups[oid] = group_of(relations[oid])
+            old, new = made._keys.discard(oid) or nothing, nothing
+            if (relation := made._relations.get(oid)) is not None:
+                group = group_of(relation)
                 paths.update(path for path, _ in group.reads)
-            else:
-                del groups[oid]
-        sources = {path: attrgetter(path)(snapshot) for path in paths}
-        readers = self._readers.over(groups, attrgetter("reads"))
-        return _Listing(snapshot.version, relations, readers, sources, self._indexes.copy())
+                new = made._keys[oid] = tuple([_keys_of(group, place) for place in made.indexes])
+            for index, before, after in zip(made.indexes.values(), old, new, strict=True):
+                if before != after:
+                    move_member(index, oid, before, after)
+        made._sources = {path: attrgetter(path)(snapshot) for path in paths}
+        return made
 
     def _outdated(self, snapshot: CatalogSnapshot) -> set[int]:
-        found = set(changed_keys(self.relations, snapshot.relations_by_id))
+        found = set(self._relations.changed_keys(snapshot.relations_by_id))
         for path, old in self._sources.items():
             new = attrgetter(path)(snapshot)
             if new is not old:
-                for key in [WHOLE, *changed_keys(old, new)] if isinstance(old, Mapping) else [WHOLE]:
-                    found.update(self._readers.oids.get((path, key), ()))
+                for key in [WHOLE, *shared(old).changed_keys(shared(new))] if isinstance(old, Mapping) else [WHOLE]:
+                    found.update(self.indexes[_READS].get((path, key), ()))
         return found
 
-    def find(self, wanted: Sequence[Wanted]) -> Iterator[_Group]:
-        """The groups that may have wanted rows, in the snapshot's order."""
-        oids = sorted(_candidates(self._index, wanted), key=self._order.__getitem__) if wanted else self.relations
-        return filter(attrgetter("rows"), map(self.groups.__getitem__, oids))
-
-    def _index(self, place: int) -> dict[Any, set[int]]:
-        earlier = self._indexes.get(place, _NO_INDEX)
-        index = self._indexes[place] = earlier.over(self.groups, lambda group: [row[place] for row in group.rows])
-        return index.oids
+    def find(self, wanted: Sequence[Wanted]) -> list[int]:
+        """The relations that may have wanted rows, the oldest first."""
+        if not wanted:
+            return members(self.indexes[_HAS_ROWS], True)
+        return sorted(_candidates(self.indexes.__getitem__, wanted))
 
 
-class _Kept:
-    """What one database keeps of one section."""
-
-    def __init__(self, section: Section) -> None:
-        self._section = section
-        self._groups: dict[int, _Group] = {}
-        """The latest group of each relation. A section that is not divided has its group at 0."""
-        self._listings = [_Listing(0, {}, _NO_INDEX, {}, {})]
-
-    def find(self, ctx: VirtualContext, oids: Collection[int] | None, wanted: Sequence[Wanted]) -> Iterable[_Group]:
-        if not self._section.by_relation:
-            return (self._group(ctx, None),)
-        relations = ctx.snapshot.relations_by_id
-        if len(self._groups) > 2 * len(relations):  # most belong to relations that are gone
-            self._groups = {}
-        if oids is None:
-            return self._listing(ctx).find(wanted)
-        return (self._group(ctx, relations[oid]) for oid in sorted(oids) if oid in relations)
-
-    def _group(self, ctx: VirtualContext, relation: StoredRelation | None) -> _Group:
-        oid = 0 if relation is None else relation.id
-        group = self._groups.get(oid)
-        if group is None or group.relation is not relation or not still_hold(group.reads, ctx.snapshot):
-            group = self._groups[oid] = _Group(self._section, ctx, relation)
-        return group
-
-    def _listing(self, ctx: VirtualContext) -> _Listing:
-        for listing in self._listings:
-            if listing.version == ctx.snapshot.version:
-                return listing
-        listing = self._listings[0].followed_by(ctx.snapshot, lambda relation: self._group(ctx, relation))
-        self._listings = [listing, *self._listings][:LISTINGS_MAX]
-        return listing
+def _listing(section: Section, ctx: VirtualContext, groups: _Groups, wanted: Sequence[Wanted]) -> _Listing:
+    """The snapshot's listing of a section, with an index for each wanted column."""
+    snapshot, places = ctx.snapshot, {one.place for one in wanted}
+    known: list[_Listing] = snapshot.derived.get(section) or [_Listing(places)]
+    if not places <= known[0].indexes.keys():
+        known = [_Listing({*places, *known[0].indexes})]
+    for listing in known:
+        if listing.version == snapshot.version:
+            return listing
+    listing = known[0].followed_by(snapshot, partial(groups.of, section, ctx))
+    snapshot.derived[section] = [listing, *known][:LISTINGS_MAX]
+    return listing
 
 
 def find_rows(
     sections: Sequence[Section], ctx: VirtualContext, oids: Collection[int] | None, wanted: Sequence[Wanted]
 ) -> Iterator[Row]:
     """The wanted rows of a table. If `oids` are given, no other relations have such rows."""
-    derived = ctx.snapshot.derived
+    derived, relations = ctx.snapshot.derived, ctx.snapshot.relations_by_id
+    groups: _Groups = derived.get(_Groups) or derived.setdefault(_Groups, _Groups())
     for section in sections:
-        if section not in derived:
-            derived[section] = _Kept(section)
-        for group in derived[section].find(ctx, oids, wanted):
+        if not section.by_relation:
+            yield from groups.whole(section, ctx).find(ctx, wanted)
+            continue
+        for oid in _listing(section, ctx, groups, wanted).find(wanted) if oids is None else sorted(oids):
             yield_point()
-            yield from group.find(ctx, wanted)
+            if (relation := relations.get(oid)) is not None:
+                yield from groups.of(section, ctx, relation).find(ctx, wanted)

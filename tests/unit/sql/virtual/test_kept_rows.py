@@ -59,7 +59,7 @@ LARGE = ("pg_proc", "pg_collation", "pg_description", "pg_attribute", "columns")
 def compare(session: Session, random: Random) -> None:
     context = session.virtual_context()
     snapshot = context.snapshot
-    parts = Parts(snapshot.relations_by_id, snapshot.domains(), None)
+    parts = Parts(snapshot.relations_by_id, snapshot.user_types.by_id, None)
     for name in Parts.__slots__:
         assert getattr(snapshot.parts, name) == getattr(parts, name), name
     for table in virtual_tables()[15].values():

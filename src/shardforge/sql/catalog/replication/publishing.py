@@ -39,7 +39,7 @@ class Refusal(NamedTuple):
 
 def publications(catalog: CatalogSnapshot) -> list[Publication]:
     """All publications of the database, the oldest first."""
-    return sorted((found for found in catalog.objects if isinstance(found, Publication)), key=lambda found: found.id)
+    return catalog.objects.of_kind(Publication)
 
 
 def is_publishable(found: object) -> bool:

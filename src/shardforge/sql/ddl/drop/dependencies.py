@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from math import inf
-from operator import attrgetter
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -115,11 +114,11 @@ class Dependents:
 
     def _policies_on(self, oid: int, because: str, names: Callable[[View | Rule], bool]) -> None:
         """Add the policies and rules that name something, unless their tables go too."""
-        for relation, rule in self._mentions.rules[oid]:
+        for relation, rule in self._mentions.rules(oid):
             if names(rule) and relation.id not in self._plan.relations and rule.oid not in self._plan.rules:
                 self._plan.rules[rule.oid] = (relation, rule)
                 self._plan.reports.append((f"rule {rule.name} on {describe(self._ddl, relation)}", because))
-        for table, policy, query in self._mentions.policies[oid]:
+        for table, policy, query in self._mentions.policies(oid):
             if names(query) and table.id not in self._plan.relations and policy.oid not in self._plan.policies:
                 self._plan.policies[policy.oid] = (table, policy)
                 self._plan.reports.append((f"policy {policy.name} on {describe(self._ddl, table)}", because))
@@ -156,24 +155,22 @@ class Dependents:
 
     def _of_schema(self, schema: Schema) -> None:
         inside: list[StoredRelation] = []
-        for found in sorted(self._catalog.types(), key=lambda t: t.id):
-            if found.schema_id == schema.id:
-                self._add_type(found, f"schema {schema.name}")
-        for known_object in sorted(self._catalog.objects, key=lambda found: found.id):
-            if known_object.schema_id == schema.id:
-                self._object(known_object, f"schema {schema.name}")
+        for found in self._catalog.user_types.of_schema(schema.id):
+            self._add_type(found, f"schema {schema.name}")
+        for known_object in self._catalog.objects.of_schema(schema.id):
+            self._object(known_object, f"schema {schema.name}")
         for extension in self._catalog.extensions:
             if extension.schema_id == schema.id and extension.id not in self._plan.extensions:
                 self._plan.extensions[extension.id] = extension
                 self._plan.reports.append((f"extension {extension.name}", f"schema {schema.name}"))
-        for known in self._catalog.routines:
-            if known.routine.schema_id == schema.id and known.routine.id not in self._plan.routines:
-                self._plan.routines[known.routine.id] = known.routine
-                self._plan.reports.append((describe(self._ddl, known.routine), f"schema {schema.name}"))
+        for routine in self._catalog.routines.of_schema(schema.id):
+            if routine.id not in self._plan.routines:
+                self._plan.routines[routine.id] = routine
+                self._plan.reports.append((describe(self._ddl, routine), f"schema {schema.name}"))
         for known, operator in self._catalog.routines.operators():
             if operator.schema_id == schema.id and known.routine.schema_id not in self._plan.schemas:
                 self._report_operator(operator, f"schema {schema.name}")
-        for relation in sorted(self._catalog.relations_of_schema(schema.id), key=lambda r: r.id):
+        for relation in self._catalog.relations_of_schema(schema.id):
             if isinstance(relation, Sequence) and relation.owned_by is not None:
                 owner = self._catalog.table_by_id(relation.owned_by[0])
                 if owner is not None and owner.schema_id == schema.id:
@@ -240,8 +237,8 @@ class Dependents:
 
     def _views_on(self, oid: int, because: str, *, before: float = inf) -> None:
         """Add the views on a relation, those made before another object has its oid."""
-        for relation, _ in self._mentions.queries[oid]:
-            if relation.id < before:
+        for relation, view in self._mentions.queries(oid):
+            if relation.id < before and oid in view.depends_on:
                 self._add(relation, because)
 
     def _object(self, found: NamedObject, because: str) -> None:
@@ -257,9 +254,9 @@ class Dependents:
         because = describe(self._ddl, found)
         if isinstance(found, SearchDictionary):
             self._configurations_with(found.id, because)
-        for domain in self._mentions.domains[found.id]:
+        for domain in self._mentions.domains(found.id):
             self._add_type(domain, because)
-        for relation in self._mentions.relations[found.id]:
+        for relation in self._mentions.relations(found.id):
             query = relation.query if isinstance(relation, Table) else relation
             if isinstance(query, View) and found.id in query.depends_on_types:
                 self._add(relation, because)
@@ -281,15 +278,15 @@ class Dependents:
 
     def _configurations_with(self, dictionary: int, because: str) -> None:
         """Add the configurations whose words go to a dictionary, and what uses them."""
-        for found in sorted(self._catalog.objects, key=lambda known: known.id):
-            if isinstance(found, SearchConfiguration) and dictionary in dictionaries_of(found):
+        for found in self._catalog.objects.of_kind(SearchConfiguration):
+            if dictionary in dictionaries_of(found):
                 self._object(found, because)
                 self._of_object(found)
 
     def _of_template(self, template: str) -> None:
         """Add the dictionaries that are made by a template, and what uses them."""
-        for found in sorted(self._catalog.objects, key=lambda known: known.id):
-            if isinstance(found, SearchDictionary) and found.template == template:
+        for found in self._catalog.objects.of_kind(SearchDictionary):
+            if found.template == template:
                 self._object(found, f"text search template {template}")
                 self._of_object(found)
 
@@ -302,14 +299,14 @@ class Dependents:
                 self._plan.extensions[other.id] = other
                 self._plan.reports.append((f"extension {other.name}", f"extension {extension.name}"))
                 self._of_extension(other)
-        for domain in [domain for domain in self._catalog.domains() if domain.extension == extension.name]:
+        for domain in self._mentions.domains_of_extension(extension.name):
             self._plan.types[domain.id] = domain
             self._of_type(domain)
         if extension.name == pgdata.extension_of(UNACCENT):
             self._of_template("unaccent")
             self._configurations_with(UNACCENT, self._of_extensions(UNACCENT))
-        for relation in sorted(self._catalog.relations(), key=lambda relation: relation.id):
-            if relation.id in self._plan.relations or not isinstance(relation, (Table, View)):
+        for relation in self._mentions.extension_users(extension.name):
+            if relation.id in self._plan.relations:
                 continue
             for oid in sorted(types_of(relation)):
                 if pgdata.extension_of(oid) != extension.name:
@@ -322,7 +319,7 @@ class Dependents:
                         self._columns_of_type(relation, type_by_oid(oid).array, f"{because}[]")
                         self._columns_of_type(relation, oid, because)
                     self._naming_type(oid, relation, because)
-        for domain in sorted(self._catalog.domains(), key=lambda d: d.id):
+        for domain in self._mentions.domains_over_extension(extension.name):
             for oid in sorted(types_of_domain(domain)):
                 if pgdata.extension_of(oid) == extension.name:
                     self._add_type(domain, self._of_extensions(oid))
@@ -335,7 +332,7 @@ class Dependents:
 
     def _of_classes(self, extension: Extension) -> None:
         """Indexes with an operator class of an extension."""
-        for table in sorted(self._catalog.tables(), key=lambda table: table.id):
+        for table in [one for one in self._mentions.extension_users(extension.name) if isinstance(one, Table)]:
             gone = {column_id for table_id, column_id in self._plan.columns if table_id == table.id}
             for index in () if table.id in self._plan.relations else table.indexes[1:]:
                 for part in index.columns:
@@ -362,7 +359,7 @@ class Dependents:
 
     def _bodies(self, oid: int, because: str, names: Callable[[Uses], bool]) -> None:
         """Add the routines whose bodies cannot be without something, and what uses them."""
-        for routine in self._mentions.bodies[oid]:
+        for routine in self._mentions.bodies(oid):
             if routine.uses is not None and routine.id not in self._plan.routines and names(routine.uses):
                 self._plan.routines[routine.id] = routine
                 self._plan.reports.append((describe(self._ddl, routine), because))
@@ -375,11 +372,11 @@ class Dependents:
         because = describe(self._ddl, routine)
         for operator in routine.operators:
             self._report_operator(operator, because)
-        for other in self._mentions.aggregates[routine.id]:
+        for other in self._mentions.aggregates(routine.id):
             if other.id not in self._plan.routines:
                 self._plan.routines[other.id] = other
                 self._plan.reports.append((describe(self._ddl, other), because))
-        users = self._mentions.relations[routine.id]
+        users = self._mentions.relations(routine.id)
         for table in users:
             if isinstance(table, Table):
                 if table.id not in self._plan.relations:
@@ -407,7 +404,7 @@ class Dependents:
 
     def _routines_of(self, types: set[int], because: str) -> None:
         """Add the routines that take or return one of these types."""
-        for routine in sorted((one for oid in types for one in self._mentions.signatures[oid]), key=attrgetter("id")):
+        for routine in self._mentions.signatures(*types):
             if routine.id not in self._plan.routines:
                 self._plan.routines[routine.id] = routine
                 self._plan.reports.append((describe(self._ddl, routine), because))
@@ -415,7 +412,7 @@ class Dependents:
     def _of_type(self, found: UserType) -> None:
         because = describe(self._ddl, found)
         own = [oid for _, oid in named_types(found)]
-        users = self._mentions.relations[found.id]
+        users = self._mentions.relations(found.id)
         self._routines_of({*own, *(oid + 1 for oid in own)}, because)
         for table in users:
             if isinstance(table, Table) and table.of_type == found.id:
@@ -431,11 +428,11 @@ class Dependents:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
                 for oid in own:
                     self._columns_of_type(relation, oid + 1, f"{because}[]")
-        for domain in self._mentions.domains[used]:
+        for domain in self._mentions.domains(used):
             if domain.id not in self._plan.types:
                 self._add_type(domain, because)
                 self._of_type(domain)
-        for composite in self._mentions.composites[used]:
+        for composite in self._mentions.composites(used):
             for column in composite.columns if composite.id not in self._plan.types else ():
                 if used in type_below(column.type_oid) | type_below(column.domain):
                     what = f"column {column.name} of composite {describe(self._ddl, composite)}"
@@ -505,7 +502,7 @@ class Dependents:
             self._plan.reports.append((what, because))
 
     def _owned_sequences(self, table: Table, column_id: int | None) -> None:
-        for sequence in self._mentions.sequences(table.id):
+        for sequence in self._catalog.sequences_of(table):
             owned = sequence.owned_by
             if owned is None or sequence.id in self._plan.relations:
                 continue
@@ -532,7 +529,7 @@ class Dependents:
     def of_column(self, table: Table, column: Column) -> None:
         """Add what depends on one column: views, foreign keys of other tables, generated columns."""
         because = f"column {column.name} of {describe(self._ddl, table)}"
-        for relation, view in self._mentions.queries[table.id]:
+        for relation, view in self._mentions.queries(table.id):
             if (table.id, column.id) in view.depends_on_columns:
                 self._add(relation, because)
         self._bodies(table.id, because, lambda uses: (table.id, column.id) in uses.columns)

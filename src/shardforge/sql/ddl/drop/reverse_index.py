@@ -1,19 +1,18 @@
-"""Which objects of a catalog name an oid, so that a DROP of many objects does not read the catalog for each.
+"""Which objects of a catalog name an oid, so that DDL reads only the objects that it concerns.
 
-Each table is made when it is first asked for. Its lists are in the order in which the objects were made, which is the
-order of PostgreSQL's messages.
+Each index is made when a process first asks it, and then follows the changes of the catalog (`catalog.referrers`).
+Lists are in the order in which the objects were made, which is the order of PostgreSQL's messages.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterable
-from functools import cached_property
+import re
+from collections.abc import Iterable
 from operator import attrgetter
-from typing import TypeVar
+from typing import Final
 
 from shardforge.encoding.storedtypes import ROW_OIDS
-from shardforge.scheduler.yielding import yield_point
+from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import (
     Column,
     CompositeType,
@@ -23,11 +22,14 @@ from shardforge.sql.catalog.descriptors import (
     RowType,
     Sequence,
     Table,
+    UserType,
     View,
 )
+from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.policies import queries_of
+from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Named, StoredRelation
 from shardforge.sql.catalog.typenames import (
     relations_named,
     routines_named,
@@ -37,10 +39,10 @@ from shardforge.sql.catalog.typenames import (
     types_of,
 )
 from shardforge.sql.catalog.usertypes import base_of
-from shardforge.sql.stored.rules import ruled
 
-T = TypeVar("T")
-_ID = attrgetter("id")
+_WORD: Final = re.compile(r"\w+")
+_ANY_WORD: Final = ""
+"""Every query stands under this key, for names that have no letter or digit."""
 
 
 class Mentions:
@@ -49,24 +51,16 @@ class Mentions:
     def __init__(self, catalog: CatalogSnapshot) -> None:
         self._catalog = catalog
 
-    @cached_property
-    def _relations(self) -> list[Table | View]:
-        relations: list[Table | View] = [*self._catalog.tables(), *self._catalog.views()]
-        return sorted(relations, key=_ID)
+    def _relations(self, keys: Iterable[object], named: Named[StoredRelation]) -> list[Table | View]:
+        return [one for one in self._catalog.referring(keys, named) if not isinstance(one, Sequence)]
 
-    @cached_property
-    def _routines(self) -> list[Routine]:
-        return sorted((known.routine for known in self._catalog.routines), key=_ID)
-
-    @cached_property
-    def relations(self) -> dict[int, list[Table | View]]:
-        """Tables and views, by the types, routines, collations and objects of text search in their definitions."""
-        return _by(_in_relation, self._relations)
+    def relations(self, *oids: int) -> list[Table | View]:
+        """The tables and views with one of these types, routines, collations or objects of text search."""
+        return self._relations(oids, _in_relation)
 
     def users(self, oids: Iterable[int]) -> list[Table | View]:
         """The tables and views that name one of the oids, in any of the ways of `_of_tables`."""
-        found = {one.id: one for oid in oids for one in self._catalog.referring(oid, _of_tables)}
-        return sorted((one for one in found.values() if not isinstance(one, Sequence)), key=_ID)
+        return self._relations(oids, _of_tables)
 
     def tables(self, oids: Iterable[int]) -> list[Table]:
         """The tables among the `users`."""
@@ -76,80 +70,91 @@ class Mentions:
         """The tables and views that use the row type of a table or view."""
         return [one for one in self.users((type_oid,)) if type_oid in row_types_of(one)]
 
-    def sequences(self, table_id: int) -> list[Sequence]:
-        """The sequences that a table owns."""
-        return [one for one in self._catalog.referring(table_id, _of_tables) if isinstance(one, Sequence)]
-
     def defaults(self, sequence_id: int) -> list[tuple[Table | View, Column]]:
         """The columns whose defaults name a sequence."""
         return [
             (user, column)
-            for user in self._catalog.referring(sequence_id, _of_tables)
-            if not isinstance(user, Sequence)
+            for user in self.users((sequence_id,))
             for column in user.columns
             if column.default and sequence_id in relations_named(column.default)
         ]
 
-    @cached_property
-    def queries(self) -> dict[int, list[tuple[View | Table, View]]]:
-        """Views and materialized views with their queries, by the relations that they read."""
-        return _by(lambda item: item[1].depends_on, sorted(self._catalog.queries(), key=lambda item: item[0].id))
+    def holders(self, oids: Iterable[int], word: str | None = None) -> list[Table | View]:
+        """The relations whose query, policies or rules name one of the oids, or may have a name in their text."""
+        words = [] if word is None else _WORD.findall(word) or [_ANY_WORD]
+        found = self._relations(oids, _in_queries)
+        if words:
+            found += self._relations([max(words, key=len)], _words_of)
+        return sorted({one.id: one for one in found}.values(), key=attrgetter("id"))
 
-    @cached_property
-    def policies(self) -> dict[int, list[tuple[Table, Policy, View]]]:
-        """The queries of policies, by all that they name."""
-        tables = (table for table in self._relations if type(table) is Table and table.policies)
+    def queries(self, *oids: int) -> list[tuple[View | Table, View]]:
+        """The views and materialized views whose queries name one of the oids, with those queries."""
+        found = ((one, one.query if isinstance(one, Table) else one) for one in self.holders(oids))
+        return [(one, query) for one, query in found if query is not None and _names(query, oids)]
+
+    def policies(self, *oids: int) -> list[tuple[Table, Policy, View]]:
+        """The queries of policies that name one of the oids."""
+        tables = (one for one in self.holders(oids) if isinstance(one, Table))
         found = ((table, policy, getattr(policy, place)) for table in tables for policy, place in queries_of(table))
-        return _by(lambda item: _in_query(item[2]), found)
+        return [item for item in found if _names(item[2], oids)]
 
-    @cached_property
-    def rules(self) -> dict[int, list[tuple[Table | View, Rule]]]:
-        """Rules, by all that they name."""
-        return _by(lambda item: _in_query(item[1]), sorted(ruled(self._catalog), key=lambda item: item[1].oid))
+    def rules(self, *oids: int) -> list[tuple[Table | View, Rule]]:
+        """The rules that name one of the oids."""
+        found = ((one, rule) for one in self.holders(oids) for rule in one.rules if _names(rule, oids))
+        return sorted(found, key=lambda item: item[1].oid)
 
-    @cached_property
-    def signatures(self) -> dict[int, list[Routine]]:
-        """Routines, by the types that they take or return."""
-        return _by(_in_signature, self._routines)
+    def signatures(self, *types: int) -> list[Routine]:
+        """The routines that take or return one of the types."""
+        return self._catalog.routines_referring(types, _in_signature)
 
-    @cached_property
-    def bodies(self) -> dict[int, list[Routine]]:
-        """Routines, by what their bodies cannot be without."""
-        return _by(_in_body, self._routines)
+    def bodies(self, *oids: int) -> list[Routine]:
+        """The routines whose bodies cannot be without one of the oids."""
+        return self._catalog.routines_referring(oids, _in_body)
 
-    @cached_property
-    def aggregates(self) -> dict[int, list[Routine]]:
-        """Aggregates, by their functions."""
-        return _by(lambda one: (one.aggregate.transition, one.aggregate.final) if one.aggregate else (), self._routines)
+    def aggregates(self, function: int) -> list[Routine]:
+        """The aggregates that call a function."""
+        return self._catalog.routines_referring((function,), _in_aggregate)
 
-    @cached_property
-    def domains(self) -> dict[int, list[Domain]]:
-        """Domains, by what they are made of or name."""
-        return _by(types_below, sorted(self._catalog.domains(), key=_ID))
+    def domains(self, *oids: int) -> list[Domain]:
+        """The domains that are made of one of the oids, or name it."""
+        return self._domains(oids)
 
-    @cached_property
-    def composites(self) -> dict[int, list[CompositeType]]:
-        """Composite types, by the types of their attributes."""
-        return _by(types_below, sorted(self._catalog.user_types.composites(), key=_ID))
+    def _domains(self, keys: Iterable[object]) -> list[Domain]:
+        return [one for one in self._catalog.types_referring(keys, _in_type) if isinstance(one, Domain)]
 
+    def composites(self, *oids: int) -> list[CompositeType]:
+        """The composite types with an attribute of one of the types."""
+        return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, CompositeType)]
 
-def _by(named: Callable[[T], Iterable[int]], items: Iterable[T]) -> dict[int, list[T]]:
-    found: dict[int, list[T]] = defaultdict(list)
-    for item in items:
-        yield_point()
-        for oid in set(named(item)):
-            found[oid].append(item)
-    return found
+    def has_type_named(self, name: str) -> bool:
+        """Whether any schema has a type of that name."""
+        return bool(self._catalog.types_referring([("name", name)], _in_type))
+
+    def domains_of_extension(self, name: str) -> list[Domain]:
+        """The domains that an extension has brought."""
+        return self._domains([("member", name)])
+
+    def domains_over_extension(self, name: str) -> list[Domain]:
+        """The domains that use a type or function of an extension."""
+        return self._domains([("user", name)])
+
+    def views_of_extension(self, name: str) -> list[View]:
+        """The views that an extension has brought."""
+        return [one for one in self._relations([("member", name)], _of_extensions) if isinstance(one, View)]
+
+    def extension_users(self, name: str) -> list[Table | View]:
+        """The tables and views that use a type, a function or an operator class of an extension."""
+        return self._relations([("user", name)], _of_extensions)
 
 
 def _of_tables(relation: StoredRelation) -> set[int]:
     """The references that DROP TABLE and changes of columns need.
 
-    They are the owner of a sequence, row types, the types of fields and of index keys, the relations in defaults and
+    They are row types, the types of fields and of index keys, the relations in defaults and
     rules, and the targets of foreign keys.
     """
     if isinstance(relation, Sequence):
-        return set((relation.owned_by or ())[:1])
+        return set()
     defaults = (relations_named(column.default) for column in relation.columns if column.default)
     found = row_types_of(relation).union(field_types(relation), *defaults)
     found.update(oid for rule in relation.rules for oid in (relation.id, *rule.depends_on))
@@ -166,7 +171,9 @@ def field_types(row: RowType) -> set[int]:
     return {base_of(oid) for oid in oids if oid >= ROW_OIDS.start}
 
 
-def _in_relation(relation: Table | View) -> set[int]:
+def _in_relation(relation: StoredRelation) -> set[int]:
+    if isinstance(relation, Sequence):
+        return set()
     found = types_of(relation).union(*map(routines_named, texts_of(relation)))
     found.update(trigger.routine for trigger in relation.triggers)
     query = relation.query if isinstance(relation, Table) else relation
@@ -177,11 +184,61 @@ def _in_query(query: View | Rule) -> Iterable[int]:
     return (*query.depends_on, *query.depends_on_types, *(relation for relation, _ in query.depends_on_columns))
 
 
-def _in_signature(routine: Routine) -> Iterable[int]:
+def _names(query: View | Rule, oids: Iterable[int]) -> bool:
+    return not set(_in_query(query)).isdisjoint(oids)
+
+
+def _queries_in(relation: StoredRelation) -> list[View]:
+    """The query of a view or materialized view, and those of a table's policies."""
+    if not isinstance(relation, Table):
+        return [relation] if isinstance(relation, View) else []
+    found = [getattr(policy, place) for policy, place in queries_of(relation)]
+    return found if relation.query is None else [relation.query, *found]
+
+
+def _in_queries(relation: StoredRelation) -> list[int]:
+    rules = () if isinstance(relation, Sequence) else relation.rules
+    return [oid for found in (_queries_in(relation), rules) for query in found for oid in _in_query(query)]
+
+
+def _words_of(relation: StoredRelation) -> list[str]:
+    return [word for query in _queries_in(relation) for word in (_ANY_WORD, *_WORD.findall(query.query))]
+
+
+def _of_extensions(relation: StoredRelation) -> list[tuple[str, str | None]]:
+    if isinstance(relation, Sequence):
+        return []
+    used = [pgdata.extension_of(oid) for oid in types_of(relation)]
+    if isinstance(relation, Table):
+        classes = (class_of(index.method, part) for index in relation.indexes[1:] for part in index.columns)
+        used += [found.extension for found in classes if found is not None]
+    member = [("member", relation.extension)] if isinstance(relation, View) and relation.extension else []
+    return [*member, *(("user", name) for name in used if name)]
+
+
+def _in_type(found: UserType) -> set[object]:
+    below = types_below(found)
+    keys: set[object] = {("name", found.name), *below}
+    if isinstance(found, Domain):
+        keys.add(found.parent & ~1)
+        keys.update(("user", name) for name in map(pgdata.extension_of, below) if name)
+        keys.update([("member", found.extension)] if found.extension else ())
+    elif isinstance(found, CompositeType):
+        keys.update(field_types(found))
+    return keys - {0}
+
+
+def _in_aggregate(known: Known) -> Iterable[int]:
+    aggregate = known.routine.aggregate
+    return (aggregate.transition, aggregate.final) if aggregate else ()
+
+
+def _in_signature(known: Known) -> Iterable[int]:
+    routine = known.routine
     taken = (oid for parameter in routine.parameters for oid in (parameter.type_oid, parameter.declared))
     return (routine.result_type, routine.result_domain or routine.result_type, *taken)
 
 
-def _in_body(routine: Routine) -> Iterable[int]:
-    uses = routine.uses
+def _in_body(known: Known) -> Iterable[int]:
+    uses = known.routine.uses
     return () if uses is None else (*uses.relations, *uses.others, *(relation for relation, _ in uses.columns))

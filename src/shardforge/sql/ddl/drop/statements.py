@@ -29,6 +29,7 @@ from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.drop.dependencies import Dependents, describe, visible_name
 from shardforge.sql.ddl.drop.if_exists import drop_absent, skipping
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.extensions import dropped_extension
 from shardforge.sql.ddl.indexes.drop_index import drop_indexes, remove_index
 from shardforge.sql.ddl.indexes.statistics import statistics_of
@@ -227,7 +228,7 @@ async def _drop_extensions(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: b
         found = dropped_extension(ddl, item["String"]["sval"], missing_ok=missing_ok)
         if found is not None:
             plan.extensions[found.id] = found
-            plan.relations |= {view.id: view for view in ddl.catalog.views() if view.extension == found.name}
+            plan.relations |= {view.id: view for view in Mentions(ddl.catalog).views_of_extension(found.name)}
     names = [f"extension {found.name}" for found in plan.extensions.values()]
     await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
 

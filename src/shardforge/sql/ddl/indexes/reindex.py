@@ -120,9 +120,8 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
             raise QueryError("can only reindex the currently open database", "0A000")
         if access is not None and MAINTAIN_ALL not in access.roles:
             access.require_owner(database)
-    for table in [relation for relation in ddl.catalog.relations() if isinstance(relation, Table)]:
-        inside = schema is None or table.schema_id == schema.id
-        if inside and (access is None or access.maintains(table) or access.owns(database)):
+    for table in ddl.catalog.tables() if schema is None else ddl.catalog.relations_of_schema(schema.id):
+        if isinstance(table, Table) and (access is None or access.maintains(table) or access.owns(database)):
             yield table
 
 

@@ -168,9 +168,7 @@ async def set_target(ddl: Ddl, node: Node) -> str:
 
 def statistics_of(catalog: CatalogSnapshot, tables: Collection[int]) -> Iterator[ExtendedStatistics]:
     """The extended statistics of some tables, in the order in which they were made."""
-    for found in sorted(catalog.objects, key=lambda known: known.id):
-        if isinstance(found, ExtendedStatistics) and found.table in tables:
-            yield found
+    yield from sorted((found for oid in set(tables) for found in catalog.objects.of_table(oid)), key=lambda one: one.id)
 
 
 async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:

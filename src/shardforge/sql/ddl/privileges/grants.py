@@ -172,7 +172,7 @@ def _inside(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:
         return [r for r in catalog.relations_of_schema(schema) if isinstance(r, (Table, View))]
     if kind == "OBJECT_SEQUENCE":
         return [r for r in catalog.relations_of_schema(schema) if isinstance(r, Sequence)]
-    routines = [known.routine for known in catalog.routines if known.routine.schema_id == schema]
+    routines = catalog.routines.of_schema(schema)
     kinds = {"OBJECT_FUNCTION": "fa", "OBJECT_PROCEDURE": "p"}.get(kind, "fap")
     return [routine for routine in routines if routine.kind in kinds]
 

@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/catalog/{pg_shdepend,aclchk}.c (ExecAlterDefa
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 from itertools import chain
 from typing import Final
 
@@ -26,6 +26,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.privileges import Securable, defaults, word_of
+from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import describe_operator
@@ -41,15 +42,33 @@ from shardforge.sql.parse.options import options_by_name
 _PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
 
 
-def objects_of(catalog: CatalogSnapshot) -> Iterator[Securable | Extension | NamedObject]:
-    """Everything in a database that has an owner, and the database."""
-    yield from catalog.relations()
-    yield from (known.routine for known in catalog.routines)
-    yield from catalog.types()
+def objects_of(catalog: CatalogSnapshot, roles: Collection[int]) -> Iterator[Securable | Extension | NamedObject]:
+    """Everything in a database that may name one of the roles, and the database."""
+    yield from catalog.referring(roles, _roles_in)
+    yield from catalog.routines_referring(roles, _roles_in_routine)
+    yield from catalog.types_referring(roles, _roles_in_type)
     yield from (schema for schema in catalog.schemas() if schema.database_id)
     yield from catalog.extensions
     yield from catalog.objects
     yield catalog.database
+
+
+def _roles_in(found: Securable) -> set[int]:
+    """The owner, the roles in the access lists, and those of policies."""
+    lists = [found.acl or (), *(found.column_acls.values() if isinstance(found, (Table, View)) else ())]
+    roles = {role for grant in chain.from_iterable(lists) for role in (grant.grantee, grant.grantor)}
+    return roles.union(
+        [found.owner], *(policy.roles for policy in (found.policies if isinstance(found, Table) else ()))
+    )
+
+
+def _roles_in_routine(known: Known) -> set[int]:
+    return _roles_in(known.routine)
+
+
+def _roles_in_type(found: UserType) -> set[int]:
+    """Types have an index of their own, and the function is the key of an index."""
+    return _roles_in(found)
 
 
 def _has_rights(found: Securable | Extension | NamedObject, role: int) -> bool:
@@ -79,7 +98,7 @@ async def dependents(ddl: Ddl, role: Role) -> list[str]:
 
 
 def _dependents_in(catalog: CatalogSnapshot, role: Role) -> Iterator[str]:
-    for found in objects_of(catalog):
+    for found in objects_of(catalog, (role.id,)):
         word = "extension" if isinstance(found, Extension) else word_of(found)
         if found.owner == role.id:
             yield f"owner of {word} {found.name}"
@@ -116,7 +135,7 @@ async def reassign_owned(ddl: Ddl, node: Node) -> str:
     roles, new = {role.id for role in _members(ddl, node, "reassign")}, ddl.role(node["newrole"])
     if ddl.ctx.access is not None and new.id not in ddl.ctx.access.roles:
         raise QueryError("permission denied to reassign objects", "42501")
-    for found in list(objects_of(ddl.catalog)):
+    for found in list(objects_of(ddl.catalog, roles)):
         if found.owner not in roles:
             continue
         if isinstance(found, (Table, View, Sequence)):
@@ -131,7 +150,7 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     """DROP OWNED BY: what the roles own in this database, and what was granted to them."""
     roles = {role.id for role in _members(ddl, node, "drop")}
     plan = DropPlan()
-    for found in list(objects_of(ddl.catalog)):
+    for found in list(objects_of(ddl.catalog, roles)):
         if found.owner not in roles:
             continue
         if isinstance(found, (Table, View, Sequence)):
@@ -150,7 +169,7 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
-        for left in list(objects_of(ddl.catalog)):
+        for left in list(objects_of(ddl.catalog, roles)):
             made = (
                 left
                 if isinstance(left, Extension | NamedObject)

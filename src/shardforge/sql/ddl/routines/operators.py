@@ -178,7 +178,7 @@ def _require_owner(ddl: Ddl, operator: Operator) -> None:
 
 async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
     """Give the operators of these roles to another owner; None: drop them."""
-    for routine in list(ddl.catalog.routines.descriptors()):
+    for routine in ddl.catalog.routines.called():
         if any(operator.owner in roles for operator in routine.operators):
             left = [o for o in routine.operators if owner is not None or o.owner not in roles]
             await _put(ddl, routine, [replace(o, owner=owner) if o.owner in roles else o for o in left])
@@ -186,7 +186,7 @@ async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
 
 async def drop_operators_in(ddl: Ddl, schemas: Collection[int]) -> None:
     """Drop the operators of these schemas, which are stored with functions of other schemas."""
-    for routine in list(ddl.catalog.routines.descriptors()) if schemas else ():
+    for routine in ddl.catalog.routines.called() if schemas else ():
         if any(operator.schema_id in schemas for operator in routine.operators):
             await _put(ddl, routine, [one for one in routine.operators if one.schema_id not in schemas])
 

@@ -35,6 +35,7 @@ from shardforge.sql.ddl.backfill.verification import foreign_keys_over
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop.plan import DropPlan
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.indexes.create_index import require_class
 from shardforge.sql.ddl.indexes.exclusions import operators_again
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
@@ -51,7 +52,6 @@ from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.stored.expressions import columns_of, is_volatile
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.registry import format_type, type_by_oid
 
 
@@ -164,14 +164,15 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
 def _check_unused(ddl: Ddl, table: Table, retyped: Retyped) -> None:
     """Raises: 0A000 if a definition reads the column, and may not keep its meaning over the new type."""
     column = retyped.old
-    check_no_policy(table, column.id, column.name, [other for other in ddl.catalog.tables() if other.policies])
-    for relation, view in sorted(ddl.catalog.queries(), key=lambda item: item[0].id):
+    mentions = Mentions(ddl.catalog)
+    check_no_policy(table, column.id, column.name, [other for other, _, _ in mentions.policies(table.id)])
+    for relation, view in mentions.queries(table.id):
         if (table.id, column.id) in view.depends_on_columns:
             raise _used("by a view or rule", f"rule _RETURN on {describe(ddl, relation)}", column)
     # PostgreSQL refuses the following too. Here they are kept as text, and earlier releases have accepted the change.
     if _is_of_same_kind(column.type_oid, retyped.new.type_oid):
         return
-    for holder, rule in ruled(ddl.catalog):
+    for holder, rule in mentions.rules(table.id):
         if (table.id, column.id) in rule.depends_on_columns:
             raise _used("by a view or rule", f"rule {rule.name} on {describe(ddl, holder)}", column)
     plan = DropPlan()
@@ -238,7 +239,7 @@ def _same_values(old: Column, new: Column) -> bool:
 
 async def _retype_sequence(ddl: Ddl, table: Table, column: Column) -> None:
     """An identity column's sequence counts in the column's type."""
-    sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
+    sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     name = {20: "int8", 21: "int2", 23: "int4"}[column.type_oid]
     type_name = {"TypeName": {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": name}}]}}
     await change_sequence(ddl, sequence, [{"DefElem": {"defname": "as", "arg": type_name}}])

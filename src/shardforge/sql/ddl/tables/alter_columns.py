@@ -124,7 +124,7 @@ def _new_value(ddl: Ddl, old: Table, new: Table, column: Column) -> _NewValue | 
     if column.generated is not None:
         return _NewValue(generator(ddl, old, column), constant=False)
     if (identity := identity_of(ddl.catalog, new, column)) is not None:
-        sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (identity[0].id, identity[1].id))
+        sequence = ddl.catalog.parts.owned_sequences[identity[0].id, identity[1].id]
         text = build.next_value_of(sequence)
     else:
         text = column_default(column, ddl.catalog) or ("NULL" if column.domain else "")
@@ -236,7 +236,7 @@ async def set_identity(ddl: Ddl, table: Table, command: Node) -> Table:
         else:
             others.append(option)
     if others:
-        sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
+        sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
         await change_sequence(ddl, sequence, others)
     return await ddl.revise(build.replace_column(ddl.existing_table(table.id), column))
 
@@ -250,7 +250,7 @@ async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
             raise QueryError(text, "55000")
         ddl.notice(text + ", skipping")
         return table
-    sequence = next(s for s in ddl.catalog.sequences() if s.owned_by == (table.id, column.id))
+    sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     table = await ddl.revise(build.replace_column(table, replace(column, identity="")))
     plan = DropPlan()
     plan.relations[sequence.id] = sequence

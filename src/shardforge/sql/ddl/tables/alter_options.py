@@ -153,9 +153,8 @@ async def set_logged(ddl: Ddl, table: Table, command: Node) -> Table:
             new, old = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
             message = f'could not change table "{table.name}" to {new} because it references {old} table'
             raise QueryError(f'{message} "{other.name}"', "42P16")
-    for sequence in list(ddl.catalog.sequences()):
-        if sequence.owned_by is not None and sequence.owned_by[0] == table.id:
-            await set_sequence_logged(ddl, sequence, unlogged=unlogged)
+    for sequence in ddl.catalog.sequences_of(table):
+        await set_sequence_logged(ddl, sequence, unlogged=unlogged)
     return await ddl.revise(replace(table, unlogged=unlogged))
 
 

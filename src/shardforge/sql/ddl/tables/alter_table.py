@@ -284,11 +284,7 @@ def _action(subtype: str) -> str:
 
 async def _change_owner(ddl: Ddl, table: Table, command: Node) -> Table:
     owner = ddl.role(command["newowner"]).id
-    owned = [
-        replace(s, owner=owner, version=s.version + 1)
-        for s in ddl.catalog.sequences()
-        if s.owned_by is not None and s.owned_by[0] == table.id
-    ]
+    owned = [replace(s, owner=owner, version=s.version + 1) for s in ddl.catalog.sequences_of(table)]
     changed = replace(table, owner=owner, version=table.version + 1)
     await ddl.put(changed, *owned)
     return changed

@@ -14,6 +14,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import Dependents, describe
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.drop.statements import remove
 from shardforge.sql.ddl.indexes.drop_index import release_unique
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
@@ -54,7 +55,7 @@ async def _drop_grouped_by(ddl: Ddl, table: Table, index: Index, what: str, *, c
     if not index.is_primary_key:
         return
     plan = DropPlan()
-    for relation, view in list(ddl.catalog.queries()):
+    for relation, view in Mentions(ddl.catalog).queries(table.id):
         if table.id not in view.depends_on:
             continue
         keys: set[int] = set()

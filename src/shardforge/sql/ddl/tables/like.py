@@ -107,7 +107,7 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
         copied.generated_text, copied.virtual = column.generated, column.virtual
     if wanted & IDENTITY and column.identity:
         copied.identity = column.identity
-        owned = next((s for s in ddl.catalog.sequences() if s.owned_by == (source.id, column.id)), None)
+        owned = ddl.catalog.parts.owned_sequences.get((source.id, column.id))
         if owned is not None:
             copied.identity_options = [
                 {"DefElem": {"defname": name, "arg": {"Integer": {"ival": value}}}}

@@ -48,11 +48,10 @@ async def truncate(ddl: Ddl, node: Node) -> str:
     for table in tables.values():
         await empty(ddl, table)
     if node.get("restart_seqs"):
-        for sequence in list(ddl.catalog.sequences()):
-            if sequence.owned_by is not None and sequence.owned_by[0] in tables:
-                locked = await ddl.lock_exclusively(sequence)
-                changed = await restarted(ddl, locked, None)
-                await ddl.put(replace(changed, version=locked.version + 1))
+        for sequence in [one for table in tables.values() for one in ddl.catalog.sequences_of(table)]:
+            locked = await ddl.lock_exclusively(sequence)
+            changed = await restarted(ddl, locked, None)
+            await ddl.put(replace(changed, version=locked.version + 1))
     if run is not None:
         for triggers in firing:
             await triggers.end(TRUNCATE, run)

@@ -13,6 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import CompositeType, Table, fields_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.types import require_storable, require_usage, type_name
 from shardforge.sql.ddl.usertypes.common import shown_type
 
@@ -44,7 +45,9 @@ def check_commands(table: Table, commands: Iterable[Node]) -> None:
 
 def tables_to_alter(ddl: Ddl, found: CompositeType, *, cascade: bool) -> list[Table]:
     """The typed tables that change with a type. Raises: 2BP01 when there are some, and CASCADE is not given."""
-    tables = sorted((table for table in ddl.catalog.tables() if table.of_type == found.id), key=lambda table: table.id)
+    tables = [
+        one for one in Mentions(ddl.catalog).relations(found.id) if isinstance(one, Table) and one.of_type == found.id
+    ]
     if tables and not cascade:
         raise QueryError(
             f'cannot alter type "{found.name}" because it is the type of a typed table',

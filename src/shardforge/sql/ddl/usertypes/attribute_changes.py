@@ -18,7 +18,6 @@ from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, RowType, Table, View, fields_of
-from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.typenames import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.ddl import expressions
@@ -31,7 +30,6 @@ from shardforge.sql.ddl.tables.table_texts import retexted
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.ddl.usertypes.common import composites_over
 from shardforge.sql.execute.dml.rowwriter import stored_positions
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 
@@ -116,7 +114,9 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     """
     using = _using(ddl, found)
     types = types_of if isinstance(found, CompositeType) else row_types_of
-    candidates = ddl.catalog.tables() if isinstance(found, CompositeType) else Mentions(ddl.catalog).tables(using)
+    mentions = Mentions(ddl.catalog)
+    named = mentions.relations(*using) if isinstance(found, CompositeType) else mentions.users(using)
+    candidates = [table for table in named if isinstance(table, Table)]
     users = [table for table in candidates if table.id != found.id and types(table) & using]
     attributes = _Attributes(found, columns)
     tables = [await ddl.lock_exclusively(table) for table in sorted(users, key=lambda table: table.id)]
@@ -176,18 +176,17 @@ def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]
     def names(text: str | None) -> bool:
         return text is not None and ("ROW(" in text or not using.isdisjoint(types_named(text)))
 
+    mentions, named = Mentions(ddl.catalog), [*using, *(table.id for table in tables)]
     if isinstance(found, CompositeType):  # queries follow the columns of a table by themselves: see `views.query`
-        yield from (f'view "{relation.name}"' for relation, query in ddl.catalog.queries() if uses(query))
-        yield from (f'rule "{rule.name}"' for _, rule in ruled(ddl.catalog) if uses(rule))
-        for table in ddl.catalog.tables():
-            policies = (policy for policy, field in queries_of(table) if uses(getattr(policy, field)))
-            yield from (f'policy "{policy.name}"' for policy in policies)
+        yield from (f'view "{relation.name}"' for relation, query in mentions.queries(*named) if uses(query))
+        yield from (f'rule "{rule.name}"' for _, rule in mentions.rules(*named) if uses(rule))
+        yield from (f'policy "{policy.name}"' for _, policy, query in mentions.policies(*named) if uses(query))
     for table in tables:
         yield from (f'trigger "{trigger.name}"' for trigger in table.triggers if names(trigger.condition))
     for counted in statistics_of(ddl.catalog, [table.id for table in tables]):
         if any(map(names, counted.expressions)):
             yield f'statistics object "{counted.name}"'
-    for domain in ddl.catalog.domains():
+    for domain in mentions.domains(*using):
         texts = (domain.default, *(check.expression for check in domain.checks))
         if types_of_domain(domain) & using and any(map(names, texts)):
             yield f'domain "{domain.name}"'

@@ -174,10 +174,9 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
 def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
     """The composite types and row types of tables and views that have a field of one of these types, at any depth."""
     found: set[int] = set()
-    composites = [(row.type_oid, field_types(row)) for row in ddl.catalog.user_types.composites()]
     mentions = Mentions(ddl.catalog)
     while types:
-        more = {oid for oid, below in composites if below & types}
+        more = {row.type_oid for row in mentions.composites(*types) if field_types(row) & types}
         more.update(row.type_oid for row in mentions.users(types) if field_types(row) & types)
         types = more - found
         found |= more
@@ -186,7 +185,7 @@ def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
 
 def refuse_viewed(ddl: Ddl, found: UserType, word: str, what: str) -> None:
     """0A000 when a view of the type may have the word in its query, which is kept as text."""
-    for relation, view in ddl.catalog.queries():
+    for relation, view in Mentions(ddl.catalog).queries(found.id):
         if found.id in view.depends_on_types and word in view.query:
             raise unsupported(
                 f'{what} while view "{relation.name}" may name it',

@@ -20,10 +20,10 @@ from shardforge.sql.bind.expressions.domains import VALUE, over_value, value_tab
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.catalog.typenames import chain_of
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import evaluator, scan_rows
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
 from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
@@ -201,9 +201,12 @@ async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, te
 
 def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]]:
     """The columns that have values of the domain or of one made of it; whether these are elements or fields."""
-    own = {d.id for d in ddl.catalog.domains() if any(part.id == domain.id for part in chain_of(d, ddl.catalog))}
+    mentions, own, more = Mentions(ddl.catalog), set[int](), {domain.id}
+    while more:
+        own |= more
+        more = {other.id for other in mentions.domains(*more) if other.parent & ~1 in more} - own
     above = composites_over(ddl, own)
-    for table in sorted(ddl.catalog.tables(), key=lambda t: t.id):
+    for table in mentions.tables(own | above):
         for column in table.columns:
             if not column.dropped and (column.domain & ~1 in own or column.type_oid & ~1 in above):
                 yield table, column, column.domain not in own

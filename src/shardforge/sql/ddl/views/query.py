@@ -25,6 +25,7 @@ from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.namesakes import with_aliases
 from shardforge.sql.ddl.routines.bodies import BodyStatement, source_of, statements_of
 from shardforge.sql.parse import deparse_statement
@@ -286,7 +287,7 @@ class NameResolver:
         """A type's name, with its schema when it is an enum, a domain or a type of an extension."""
         last = name["names"][-1]["String"]["sval"]
         shipped = extension_type(last)
-        if shipped is not None and all(known.name != last for known in self._ddl.catalog.types()):
+        if shipped is not None and not Mentions(self._ddl.catalog).has_type_named(last):
             return {**name, "names": self._of_extension(shipped.oid, name["names"])}
         written = resolve_type_name(name, expressions.environment(self._ddl))
         found = self._ddl.catalog.type_by_id(written.domain or written.oid)
@@ -439,22 +440,25 @@ class DependentViews:
                 return True
             return _names_places(parse_query(its.query)) or added in _using_names(parse_query(its.query))
 
+        mentions = Mentions(ddl.catalog)
+        holders = mentions.holders(relations, word)
         found = []
-        for known, its in list(ddl.catalog.queries()):
-            if not concerns(its):
+        for known in holders:
+            its = known.query if isinstance(known, Table) else known
+            if its is None or not concerns(its):
                 continue
             locked: View | Table = await ddl.lock_exclusively(known)
             view = locked.query if isinstance(locked, Table) else locked
             assert isinstance(view, View), "it has not changed its kind"
             found.append((locked, *_names_now(ddl, view)))
         policies = []
-        for table in [table for table in ddl.catalog.tables() if table.policies]:
+        for table in [table for table in holders if isinstance(table, Table)]:
             for policy, place in queries_of(table):
                 if concerns(getattr(policy, place)):
                     await ddl.lock_exclusively(table)
                     policies.append(_OfPolicy(table.id, policy.oid, place, *_names_now(ddl, getattr(policy, place))))
         routines = []
-        for routine, _ in ddl.catalog.routines:
+        for routine in mentions.bodies(*relations):
             named = routine.uses is not None and not set(relations).isdisjoint(routine.uses.relations)
             if named and (columns is None or any(name in routine.source for name in columns)):
                 statements = list(statements_of(routine, expressions.environment(ddl)))

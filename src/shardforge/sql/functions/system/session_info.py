@@ -12,6 +12,7 @@ from shardforge.scheduler.yielding import wait_here
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.guarded_functions import check_call
 from shardforge.sql.catalog.roles import DROPPED_ROLE
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import encodings
@@ -140,8 +141,8 @@ def current_schemas(context: EvalContext, implicit: bool) -> Array:
 @implements("pg_my_temp_schema", context=True)
 def pg_my_temp_schema(context: EvalContext) -> int:
     """The session's temporary schema; 0 while it has none."""
-    own = context.session.process_id
-    return next((s.id for s in context.catalog.snapshot.schemas() if s.temporary_session == own), 0)
+    own = context.catalog.snapshot.schema_by_name(f"{TEMPORARY_PREFIX}{context.session.process_id}")
+    return 0 if own is None else own.id
 
 
 @implements("pg_is_other_temp_schema", context=True)

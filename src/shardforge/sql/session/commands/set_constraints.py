@@ -10,7 +10,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
@@ -46,13 +46,12 @@ def _deferrable(session: SessionState, name: Node, *, deferred: bool) -> set[int
     if "schemaname" in name:
         schemas = [catalog.schema_for_lookup(name["schemaname"], session.search_path).id]
     else:
-        known = {schema.name: schema.id for schema in catalog.schemas()}
-        schemas = [known[schema] for schema in session.search_path if schema in known]
+        schemas = [schema.id for schema in map(catalog.schema_by_name, session.search_path) if schema is not None]
     for schema in schemas:
         found = [
             constraint
-            for table in catalog.tables()
-            if table.schema_id == schema
+            for table in catalog.referring([(schema, wanted)], _constraint_names)
+            if isinstance(table, Table)
             for constraint in _constraints(table)
             if constraint.name == wanted
         ]
@@ -70,13 +69,25 @@ def _with_parts(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index | Tr
     while keys:
         found |= {key.constraint_oid if isinstance(key, Index) else key.oid for key in keys}
         above = {key.id if isinstance(key, Index) else key.oid for key in keys}
-        parts = [table for table in catalog.tables() if table.bound is not None]
+        parts = [table for table in catalog.referring(above, _parents) if isinstance(table, Table)]
         keys = [
             *(key for table in parts for key in table.foreign_keys if key.parent in above),
             *(index for table in parts for index in table.indexes if index.parent in above),
             *(trigger for table in parts for trigger in table.triggers if trigger.parent in above),
         ]
     return found
+
+
+def _constraint_names(relation: StoredRelation) -> list[tuple[int, str]]:
+    return [(relation.schema_id, one.name) for one in _constraints(relation)] if isinstance(relation, Table) else []
+
+
+def _parents(relation: StoredRelation) -> set[int]:
+    """The keys, indexes and triggers of a partitioned table because of which a partition has its own."""
+    if not isinstance(relation, Table) or relation.bound is None:
+        return set()
+    parts: list[ForeignKey | Index | Trigger] = [*relation.foreign_keys, *relation.indexes, *relation.triggers]
+    return {one.parent for one in parts if one.parent}
 
 
 def _constraints(table: Table) -> list[ForeignKey | Check | Index | Trigger]:

@@ -63,7 +63,7 @@ class RecordingCatalog(CatalogSnapshot):
             for slot in kind.__slots__:
                 setattr(recording, slot, _RecordingMap(snapshot, f"{name}.{slot}", found))
             setattr(self, name, recording)
-        self._parts = self._referrers = None  # both are derived from the maps, and would hide that they are read
+        self._parts = None  # they are derived from the maps, and would hide that they are read
 
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
         """Find a relation, and note its name: a temporary relation could later hide what is found."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.privileges import Access, access_of, rights_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
-from shardforge.sql.session.settings.search_path import is_long, names_in, schemas_of
+from shardforge.sql.session.settings.search_path import has_definitions, is_long, names_in
 from shardforge.sql.session.settings.values import Settings
 
 _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
@@ -67,7 +67,7 @@ def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> N
     made = Names(catalog, settings, searched, access, temporary=own)
     if own is None or catalog.sources((own.name,)):
         return made
-    if own.id not in schemas_of(catalog.routines, catalog.user_types, catalog.objects):
+    if not has_definitions(catalog, own.id):
         common = tuple([name for name in searched if name != own.name])
         made.shared = Names(catalog, settings, common, access, temporary=None)
     return made

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Any
 
 from shardforge.encoding.letters import BLANKS, ascii_lower
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import unbroken, yield_point
-from shardforge.sql.catalog.named_objects import NamedObjects
-from shardforge.sql.catalog.routines import RoutineIndex
-from shardforge.sql.catalog.usertypes import UserTypes
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types.tokens import behind_blanks, quoted_name
 
 
@@ -50,9 +47,8 @@ def _names(text: str) -> Iterator[str]:
         yield_point()
 
 
-@lru_cache(maxsize=8)
-def schemas_of(routines: RoutineIndex, types: UserTypes, objects: NamedObjects) -> set[int]:
-    """The schemas that hold anything of these immutable sets."""
-    operators = [operator for _, operator in routines.operators()]
-    found: list[Any] = [*routines.descriptors(), *operators, *types, *objects]
-    return {one.schema_id for one in found}
+def has_definitions(catalog: CatalogSnapshot, schema_id: int) -> bool:
+    """Whether a schema holds a routine, an operator, a type or another named object."""
+    if any(operator.schema_id == schema_id for _, operator in catalog.routines.operators()):
+        return True
+    return any(some.of_schema(schema_id) for some in (catalog.routines, catalog.user_types, catalog.objects))

@@ -1,0 +1,94 @@
+"""The kinds of objects in a catalog, and the change of one object."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.ids import TableId
+from shardforge.sql.catalog.descriptors import (
+    CompositeType,
+    Database,
+    Domain,
+    Enum,
+    Extension,
+    Index,
+    RangeType,
+    Role,
+    Routine,
+    Schema,
+    Table,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.named_objects import (
+    Collation,
+    ExtendedStatistics,
+    NamedObject,
+    SearchConfiguration,
+    SearchDictionary,
+)
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
+
+
+@dataclass(frozen=True, slots=True)
+class IndexRelation:
+    """An index seen as a relation, with the table that it belongs to."""
+
+    table: Table
+    index: Index
+
+    @property
+    def id(self) -> TableId:
+        """The index's oid."""
+        return self.index.id
+
+    @property
+    def name(self) -> str:
+        """The index's name."""
+        return self.index.name
+
+    @property
+    def schema_id(self) -> int:
+        """An index lives in its table's schema."""
+        return self.table.schema_id
+
+
+StoredRelation: TypeAlias = Table | View | SequenceDescriptor
+Relation: TypeAlias = Table | View | SequenceDescriptor | IndexRelation | VirtualTable
+Descriptor: TypeAlias = (
+    Table | View | SequenceDescriptor | UserType | Extension | Routine | NamedObject | Schema | Database | Role
+)
+
+KIND_OF: Final[dict[type, str]] = {
+    Table: "relation",
+    View: "relation",
+    SequenceDescriptor: "relation",
+    Schema: "schema",
+    Database: "database",
+    Role: "role",
+    Enum: "type",
+    Domain: "type",
+    RangeType: "type",
+    CompositeType: "type",
+    Extension: "extension",
+    Routine: "routine",
+    SearchConfiguration: "text search configuration",
+    SearchDictionary: "text search dictionary",
+    Collation: "collation",
+    ExtendedStatistics: "statistics object",
+    Publication: "publication",
+    Subscription: "subscription",
+}
+
+
+class Change(NamedTuple):
+    """One object's new descriptor, or None when it is gone. `kind` as in KIND_OF."""
+
+    kind: str
+    database_id: int
+    """0 for databases and roles, which all databases share."""
+    id: int
+    descriptor: Descriptor | None
