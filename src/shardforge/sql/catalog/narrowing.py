@@ -1,16 +1,17 @@
-"""Narrows the scan of a catalog table to the relations that a condition on one column can match.
+"""Narrows the scan of a catalog table to the relations that its conditions can match.
 
-`WHERE attrelid = 16400` needs one table's columns, and not those of thousands. Rows about anything but relations, such
-as PostgreSQL's own, are searched anyway, and the condition is checked afterwards: so more may be found than needed.
+`WHERE attrelid = 16400` needs one table's columns, and `WHERE table_schema = 'a'` those of one schema.
+Rows about anything but relations, such as PostgreSQL's own, are searched anyway. The conditions are checked afterwards,
+so more may be found than needed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
 
 Finder: TypeAlias = Callable[[CatalogSnapshot, Any], Iterable[int] | None]
 """The oids of relations by a value; None: it may be any."""
@@ -51,9 +52,15 @@ def _with_rows_of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | N
     return () if found is None else (found.id,)
 
 
-def _named(snapshot: CatalogSnapshot, name: str) -> Iterable[int]:
-    found = [snapshot.relation_in(schema, name) for schema in snapshot.schemas()]
+def _named(snapshot: CatalogSnapshot, name: str, schemas: Iterable[int] | None = None) -> Iterable[int]:
+    searched = snapshot.schemas() if schemas is None else filter(None, map(snapshot.schema_by_id, schemas))
+    found = [snapshot.relation_in(schema, name) for schema in searched]
     return {oid for relation in found if relation is not None for oid in _own(snapshot, relation.id)}
+
+
+def _of_schemas(_snapshot: CatalogSnapshot, _value: object) -> Iterable[int]:
+    """The rows are about schemas. Their maker looks up the wanted ones (`VirtualContext.wanted`)."""
+    return ()
 
 
 _NAMED: Final[dict[str, Finder]] = {"table_name": _named}
@@ -67,15 +74,20 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_indexes": {"tablename": _named, "indexname": _named},
     "pg_catalog.pg_inherits": {"inhrelid": _own},
     "pg_catalog.pg_matviews": {"matviewname": _named},
+    "pg_catalog.pg_namespace": {"oid": _of_schemas, "nspname": _of_schemas},
     "pg_catalog.pg_partitioned_table": {"partrelid": _own},
+    "pg_catalog.pg_policies": {"tablename": _named},
     "pg_catalog.pg_policy": {"polrelid": _own},
     "pg_catalog.pg_rewrite": {"ev_class": _own},
+    "pg_catalog.pg_rules": {"tablename": _named},
     "pg_catalog.pg_sequence": {"seqrelid": _own},
+    "pg_catalog.pg_sequences": {"sequencename": _named},
     "pg_catalog.pg_stat_all_indexes": {"relid": _own, "indexrelid": _own},
     "pg_catalog.pg_stat_all_tables": {"relid": _own, "relname": _named},
     "pg_catalog.pg_stat_user_indexes": {"relid": _own, "indexrelid": _own},
     "pg_catalog.pg_stat_user_tables": {"relid": _own, "relname": _named},
     "pg_catalog.pg_statio_user_tables": {"relid": _own, "relname": _named},
+    "pg_catalog.pg_stats": {"tablename": _named},
     "pg_catalog.pg_tables": {"tablename": _named},
     "pg_catalog.pg_trigger": {"tgrelid": _own},
     "pg_catalog.pg_type": {"oid": _of_type},
@@ -85,6 +97,8 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "information_schema.key_column_usage": _NAMED,
     "information_schema.role_column_grants": _NAMED,
     "information_schema.role_table_grants": _NAMED,
+    "information_schema.schemata": {"schema_name": _of_schemas},
+    "information_schema.sequences": {"sequence_name": _named},
     "information_schema.table_constraints": _NAMED,
     "information_schema.table_privileges": _NAMED,
     "information_schema.tables": _NAMED,
@@ -92,6 +106,36 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "information_schema.views": _NAMED,
 }
 """The finders, by catalog table and column."""
+
+_WITH_SCHEMANAME: Final = """
+    pg_indexes pg_matviews pg_policies pg_rules pg_sequences pg_stat_all_indexes pg_stat_all_tables pg_stat_user_indexes
+    pg_stat_user_tables pg_statio_all_indexes pg_statio_all_sequences pg_statio_all_tables pg_statio_user_indexes
+    pg_statio_user_sequences pg_statio_user_tables pg_stats pg_tables pg_views
+"""
+_WITH_TABLE_SCHEMA: Final = """
+    column_column_usage column_privileges columns role_column_grants role_table_grants table_privileges tables views
+"""
+SCHEMA_COLUMNS: Final[dict[str, tuple[str, ...]]] = {
+    **{f"pg_catalog.{name}": ("schemaname",) for name in _WITH_SCHEMANAME.split()},
+    **{f"information_schema.{name}": ("table_schema",) for name in _WITH_TABLE_SCHEMA.split()},
+    "pg_catalog.pg_class": ("relnamespace",),
+    "pg_catalog.pg_constraint": ("connamespace",),
+    "pg_catalog.pg_type": ("typnamespace",),
+    "information_schema.check_constraints": ("constraint_schema",),
+    "information_schema.constraint_column_usage": ("constraint_schema",),
+    "information_schema.constraint_table_usage": ("constraint_schema",),
+    "information_schema.key_column_usage": ("constraint_schema", "table_schema"),
+    "information_schema.referential_constraints": ("constraint_schema",),
+    "information_schema.sequences": ("sequence_schema",),
+    "information_schema.table_constraints": ("constraint_schema", "table_schema"),
+    "information_schema.triggers": ("trigger_schema", "event_object_schema"),
+    "information_schema.view_column_usage": ("view_schema",),
+    "information_schema.view_table_usage": ("view_schema",),
+}
+"""The columns with the name or the oid of the schema of a row's own relation."""
+
+VISIBLE: Final[dict[str, Finder]] = {"pg_table_is_visible": _own, "pg_type_is_visible": _of_type}
+"""Of a column with its finder, such a function is true only for relations of the schemas in the search path."""
 
 KEYS: Final = frozenset(
     {
@@ -111,11 +155,31 @@ KEYS: Final = frozenset(
 """Further columns of kept rows in which few rows share a value. A join passes its values on to these too."""
 
 
-def relations_with(snapshot: CatalogSnapshot, finder: Finder, values: Iterable[Any]) -> set[int] | None:
-    """The relations for any of the values; None: it may be any."""
+def lists_schemas(finder: Finder | None) -> bool:
+    """Whether a finder's column names the schema that a row is about."""
+    return finder is _of_schemas
+
+
+def schemas_with(snapshot: CatalogSnapshot, values: Iterable[Any]) -> set[int]:
+    """The oids of the schemas with any of these names or oids."""
+    found = (snapshot.schema_by_name(one) if isinstance(one, str) else snapshot.schema_by_id(one) for one in values)
+    return {schema.id for schema in found if schema is not None}
+
+
+def searched_schemas(snapshot: CatalogSnapshot, search_path: Sequence[str]) -> set[int]:
+    """The oids of the schemas whose relations may be visible."""
+    return {PG_CATALOG, *schemas_with(snapshot, search_path)}
+
+
+def relations_with(
+    snapshot: CatalogSnapshot, finder: Finder, values: Iterable[Any], schemas: Collection[int] | None
+) -> set[int] | None:
+    """The relations for any of the values; None: it may be any. Those outside of `schemas` may be left out."""
     found: set[int] = set()
     for value in values:
-        some = () if value is None else finder(snapshot, value)
+        if value is None:
+            continue
+        some = _named(snapshot, value, schemas) if finder is _named else finder(snapshot, value)
         if some is None:
             return None
         found.update(some)

@@ -271,8 +271,8 @@ class VirtualContext(Protocol):
     wanted: tuple[str, frozenset[Any]] | None
     """A column, and the values that rows must have there; others may be left out."""
 
-    def only(self, relations: Iterable[int], column: str, values: frozenset[Any]) -> VirtualContext:
-        """The same for rows about these relations alone, and with these values in a column."""
+    def only(self, relations: Iterable[int], wanted: tuple[str, frozenset[Any]] | None) -> VirtualContext:
+        """The same for rows about these relations alone, and with the `wanted` values in a column."""
         ...
 
 

@@ -67,10 +67,10 @@ class Introspection:
         self._snapshot: CatalogSnapshot | None = None
         self.wanted: tuple[str, frozenset[Any]] | None = None
 
-    def only(self, relations: Iterable[int], column: str, values: frozenset[Any]) -> Introspection:
-        """Return a context that shows only these relations, for a query that wants `values` in `column`."""
+    def only(self, relations: Iterable[int], wanted: tuple[str, frozenset[Any]] | None) -> Introspection:
+        """Return a context that shows only these relations, for a query that may want only some values in a column."""
         found = copy(self)
-        found._snapshot, found.wanted = FewRelations(self.snapshot, relations), (column, values)
+        found._snapshot, found.wanted = FewRelations(self.snapshot, relations), wanted
         return found
 
     @property

@@ -15,7 +15,8 @@ from functools import cache, partial
 from importlib.resources import files
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Column
+from shardforge.sql.catalog.descriptors import Column, Schema
+from shardforge.sql.catalog.narrowing import schemas_with
 from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
 from shardforge.sql.pgdata.releases import versions_in
 from shardforge.sql.stored.shown import Reader
@@ -97,6 +98,13 @@ def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = F
 def reader_of(ctx: VirtualContext) -> Reader:
     """The session, as the reader of definitions."""
     return Reader(ctx.snapshot, ctx.search_path, ctx.settings)
+
+
+def wanted_schemas(ctx: VirtualContext) -> Iterable[Schema]:
+    """The schemas for a table with a row for each: those whose names or oids a query wants, or else all."""
+    if ctx.wanted is None:
+        return ctx.snapshot.schemas()
+    return filter(None, map(ctx.snapshot.schema_by_id, sorted(schemas_with(ctx.snapshot, ctx.wanted[1]))))
 
 
 def lines_of(name: str) -> list[list[str]]:

@@ -12,7 +12,7 @@ from shardforge.sql.catalog.privileges import OPEN_SCHEMAS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, rows_of, wanted_schemas
 from shardforge.sql.virtual.relations import NAMESPACE
 
 _PLPGSQL: Final = "PL/pgSQL procedural language"
@@ -46,7 +46,7 @@ def pg_database(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_namespace")
 def pg_namespace(ctx: VirtualContext) -> Iterator[Record]:
     """Schemas."""
-    for schema in ctx.snapshot.schemas():
+    for schema in wanted_schemas(ctx):
         yield {
             "oid": schema.id,
             "nspname": schema.name,

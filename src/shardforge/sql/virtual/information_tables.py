@@ -15,7 +15,7 @@ from shardforge.sql.catalog.relations import VirtualContext, is_of_other_session
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of, wanted_schemas
 from shardforge.sql.virtual.listings import owner_name, schema_name
 from shardforge.sql.virtual.roles import listed_roles
 
@@ -37,7 +37,7 @@ def catalog_name(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("schemata", INFORMATION)
 def schemata(ctx: VirtualContext) -> Iterator[Record]:
     """Schemas."""
-    for schema in ctx.snapshot.schemas():
+    for schema in wanted_schemas(ctx):
         yield {
             "catalog_name": ctx.snapshot.database.name,
             "schema_name": schema.name,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from mypy_extensions import mypyc_attr
 
@@ -42,6 +42,12 @@ Expectant: TypeAlias = Callable[[list[Row], Run], Awaitable[None]]
 """It is given rows that later executions of an operator will probably give."""
 
 
+OF_FEW_SCHEMAS: Final = 1
+FEW_ROWS: Final = 2
+FEW_SCHEMAS: Final = 3
+"""The grades of `Operator.selective`. Rows that are schemas rank highest: they also narrow a search by name."""
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Operator(ABC):
     """A running node."""
@@ -49,8 +55,8 @@ class Operator(ABC):
     def __init__(self, columns: tuple[ColumnId, ...]) -> None:
         self.columns = columns
         self.layout = layout_of(columns)
-        self.selective = False
-        """Whether it probably gives few rows, so that these tell which rows of a catalog table are needed."""
+        self.selective = 0
+        """How well its rows tell which rows of a catalog table are needed: 0, or one of the grades above."""
         self.has_effects = False
         """Whether its own work on a row may leave a trace."""
 
@@ -152,7 +158,7 @@ class ValuesScan(Operator):
 
     def __init__(self, columns: tuple[ColumnId, ...], lists: Sequence[Sequence[Expression]]) -> None:
         super().__init__(columns)
-        self.selective = True
+        self.selective = FEW_ROWS
         self._rows = [row_function(row, {}) for row in lists]
         waits = may_wait(tuple(lists))
         self.may_write = waits and may_write(tuple(lists))

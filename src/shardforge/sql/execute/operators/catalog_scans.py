@@ -8,16 +8,25 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.narrowing import FINDERS, KEYS, relations_with
+from shardforge.sql.catalog.narrowing import (
+    FINDERS,
+    KEYS,
+    SCHEMA_COLUMNS,
+    VISIBLE,
+    lists_schemas,
+    relations_with,
+    schemas_with,
+    searched_schemas,
+)
 from shardforge.sql.catalog.relations import VirtualContext, Wanted
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator
 from shardforge.sql.execute.row_reader import TABLE_OID
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.lazy import may_run_early
@@ -32,6 +41,8 @@ _SEARCHED: Final = frozenset({oids.OID, oids.NAME, oids.CHAR})
 """The types of columns by which kept rows are found. Their values are equal in SQL when they are in Python."""
 _PATTERNS: Final = ("nameregexeq", "textregexeq")
 _UNEQUAL: Final = "oidne"
+_LISTED_MAX: Final = 256
+"""Schemas with up to this number of relations are gone through, although an index over all rows may find fewer."""
 
 
 class VirtualScan(Operator):
@@ -44,10 +55,15 @@ class VirtualScan(Operator):
         finders = FINDERS.get(f"{table.schema}.{table.name}", {})
         known = [(column, place) for column, place in zip(node.columns, node.positions, strict=True) if place >= 0]
         self._finders = {p: finders[table.columns[p].name] for _, p in known if table.columns[p].name in finders}
+        named = SCHEMA_COLUMNS.get(f"{table.schema}.{table.name}", ())
+        self._of_schemas = {place for _, place in known if table.columns[place].name in named}
+        """The places of the columns that tell the schema of a row's relation."""
         self._places = {
             column: place
             for column, place in known
-            if place in self._finders or (table.find is not None and table.columns[place].type_oid in _SEARCHED)
+            if place in self._finders
+            or place in self._of_schemas
+            or (table.find is not None and table.columns[place].type_oid in _SEARCHED)
         }
         self._keys = {c for c, p in self._places.items() if p in self._finders or table.columns[p].name in KEYS}
         self._given: list[tuple[ColumnId, Function, str]] = [
@@ -55,7 +71,24 @@ class VirtualScan(Operator):
             for column, value, test in self._conditions(node.asked)
             if may_run_early(value)
         ]
-        self.selective = any(column in self._keys and test != _UNEQUAL for column, _, test in self._given)
+        self._is_visible = any(map(self._tests_visibility, walk.conjuncts(node.asked)))
+        grades = [self._grade(column) for column, _, test in self._given if test != _UNEQUAL]
+        self.selective = max([OF_FEW_SCHEMAS if self._is_visible else 0, *grades])
+
+    def _grade(self, column: ColumnId) -> int:
+        """How selective a condition on a column is."""
+        place = self._places[column]
+        if lists_schemas(self._finders.get(place)):
+            return FEW_SCHEMAS
+        return FEW_ROWS if column in self._keys else OF_FEW_SCHEMAS if place in self._of_schemas else 0
+
+    def _tests_visibility(self, condition: Expression) -> bool:
+        """Whether only rows about relations in the search path pass a condition."""
+        if not isinstance(condition, tree.Call) or condition.name not in VISIBLE:
+            return False
+        column = without_relabel(condition.args[0])
+        place = self._places.get(column.column, -1) if isinstance(column, tree.ColumnRef) else -1
+        return self._finders.get(place) is VISIBLE[condition.name]
 
     def _conditions(self, condition: Expression | None) -> Iterator[tuple[ColumnId, Expression, str]]:
         """Columns to search by, each with a value, an array or a pattern, and the name of the comparing function."""
@@ -78,7 +111,7 @@ class VirtualScan(Operator):
                     break
 
     def narrows(self, column: ColumnId) -> bool:
-        return column in self._keys
+        return column in self._keys or self._places.get(column) in self._of_schemas
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
         run.memo.setdefault(self, {})[column] = None if values is None else frozenset(values)
@@ -93,7 +126,7 @@ class VirtualScan(Operator):
         if self._table.find is None:
             wanted = [] if relations is None else [one for one in wanted if not one.negated]
         # A subquery may ask again for each outer row. Views, such as pg_locks, can change within a statement.
-        asked = (wanted, context.snapshot.version) if wanted else None
+        asked = (wanted, context.snapshot.version, context.search_path) if wanted else None
         last: tuple[object, list[Row]] | None = run.memo.get((self, _LAST_ROWS))
         if last is not None and last[0] == asked:
             return last[1]
@@ -126,12 +159,33 @@ class VirtualScan(Operator):
 
     def _relations(self, context: VirtualContext, wanted: list[Wanted]) -> set[int] | None:
         """The relations that there can be rows for; None: it may be any."""
+        snapshot, schemas = context.snapshot, self._schemas(context, wanted)
         found: set[int] | None = None
         for place, values, negated in wanted:
             if place in self._finders and not negated:
-                some = relations_with(context.snapshot, self._finders[place], values)
+                some = relations_with(snapshot, self._finders[place], values, schemas)
                 if some is not None:
                     found = some if found is None else found & some
+        if found is not None or schemas is None:
+            return found
+        if self._prefers_index(wanted, sum(map(snapshot.schema_size, schemas)), len(snapshot.relations_by_id)):
+            return None
+        return {relation.id for schema in each(schemas) for relation in snapshot.relations_of_schema(schema)}
+
+    def _prefers_index(self, wanted: list[Wanted], listed: int, total: int) -> bool:
+        """Whether an index over all relations is better than going through those of the wanted schemas."""
+        if self._table.find is None or listed <= _LISTED_MAX:
+            return False
+        keys = {self._places[column] for column in self._keys}
+        return 2 * listed > total or any(one.place in keys and not one.negated for one in wanted)
+
+    def _schemas(self, context: VirtualContext, wanted: list[Wanted]) -> set[int] | None:
+        """The schemas of those relations; None: it may be any."""
+        found = searched_schemas(context.snapshot, context.search_path) if self._is_visible else None
+        for place, values, negated in wanted:
+            if place in self._of_schemas and not negated:
+                some = schemas_with(context.snapshot, values)
+                found = some if found is None else found & some
         return found
 
     def _found(self, context: VirtualContext, relations: set[int] | None, wanted: list[Wanted]) -> Iterable[Row]:
@@ -139,7 +193,8 @@ class VirtualScan(Operator):
         if table.find is not None:
             return table.find(context, relations, wanted)
         if relations is not None:
-            context = context.only(relations, table.columns[wanted[-1].place].name, wanted[-1].values)
+            fewest = min(wanted, key=lambda one: len(one.values), default=None)
+            context = context.only(relations, fewest and (table.columns[fewest.place].name, fewest.values))
         return table.rows(context)
 
 

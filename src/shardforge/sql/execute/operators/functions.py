@@ -20,7 +20,7 @@ from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.expressions.sqljson import json_table
 from shardforge.sql.execute.expressions.xml import xml_table
 from shardforge.sql.execute.listed_rows import listed_rows
-from shardforge.sql.execute.operators.basic import Operator, goal_of_left
+from shardforge.sql.execute.operators.basic import FEW_ROWS, Operator, goal_of_left
 from shardforge.sql.execute.rows import has_effects
 from shardforge.sql.execute.spilling.held_rows import HeldRows, batches_of, let_go
 from shardforge.sql.functions.contrib.tablefunc import table_reader
@@ -66,7 +66,7 @@ class FunctionScan(Operator):
             for f, width in zip(functions, widths, strict=True)
         ]
         self._widths = widths
-        self.selective = True
+        self.selective = FEW_ROWS
         self._ordinality = ordinality
         narrow = len(widths) <= WIDE_ROW and max(widths, default=0) == min(widths, default=0) == 1
         self._are_rows = not ordinality and (narrow or any(isinstance(f, tree.ListedRows) for f in functions))

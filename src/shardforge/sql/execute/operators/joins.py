@@ -19,7 +19,7 @@ from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import compile_condition, layout_of
-from shardforge.sql.execute.operators.basic import Operator, goal_of_left
+from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.rows import has_effects, join_keys_function, key_takes_room
 from shardforge.sql.execute.spilling.row_files import Parts, RowFile
@@ -231,25 +231,27 @@ class HashJoin(_Join):
             for ours, theirs in zip(map(without_relabel, left_keys), map(without_relabel, right_keys), strict=True)
             if isinstance(ours, ColumnRef) and isinstance(theirs, ColumnRef)
         ]
-        to_left = next((pair for pair in columns_of_keys if left.narrows(pair[0])), None)
-        to_right = next((pair for pair in columns_of_keys if right.narrows(pair[1])), None)
-        self._to_left = to_left if kind in ("inner", "semi") and not left_first else None
+        to_left = [pair for pair in columns_of_keys if left.narrows(pair[0])]
+        to_right = [pair for pair in columns_of_keys if right.narrows(pair[1])]
+        self._to_left = to_left if kind in ("inner", "semi") and not left_first else []
         """The columns by which the right side's rows can tell which of the left side are needed."""
-        self._to_right = None if kind == "full" else to_right
+        self._to_right = [] if kind == "full" else to_right
         """The same the other way round: then the left side is read first."""
         self._right_narrowed = object()
-        self.selective = left.selective or (kind == "inner" and right.selective)
+        grades = [left.selective, right.selective if kind == "inner" else 0]
+        self.selective = max([OF_FEW_SCHEMAS if grade == FEW_SCHEMAS else grade for grade in grades])
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        if not self._left.selective and not self._left.narrows(column):
+        if self._left.selective < FEW_ROWS and not self._left.narrows(column):
             run.memo[self._right_narrowed] = True
         super().narrow(run, column, values)
 
     def _begins_right(self, run: Run) -> bool:
         """Whether the right side narrows the left one. It is the same for all executions within a run."""
-        if self._to_left is None:
+        if not self._to_left:
             return False
-        return self._to_right is None or self._right.selective or self._right_narrowed in run.memo
+        is_better = self._right.selective >= max(self._left.selective, OF_FEW_SCHEMAS)
+        return not self._to_right or is_better or self._right_narrowed in run.memo
 
     def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         return self._keys_of_left(rows, run)
@@ -283,20 +285,21 @@ class HashJoin(_Join):
             source.close()
         return table, divided
 
-    async def _look_left(self, lefts: Cursor, columns: tuple[ColumnId, ColumnId], run: Run) -> Cursor:
+    async def _look_left(self, lefts: Cursor, run: Run) -> Cursor:
         """Read the left side first, and let the right one know what is needed of it, if the left one is small."""
-        ours, theirs = columns
-        place = self._left.layout[ours]
         head: list[Row] = []
         while len(head) <= NARROWING_MAX and (batch := await lefts.next(BATCH_ROWS)) is not None:
             head += batch
         ended = len(head) <= NARROWING_MAX
-        self._right.narrow(run, theirs, {row[place] for row in head} if ended else None)
+        for ours, theirs in self._to_right:
+            place = self._left.layout[ours]
+            self._right.narrow(run, theirs, {row[place] for row in head} if ended else None)
         return Listed(head, None if ended else lefts)
 
     def _narrow_left(self, table: Table, is_whole: bool, run: Run) -> None:
-        if self._to_left is not None and self._begins_right(run):
-            ours, theirs = self._to_left
+        if not self._begins_right(run):
+            return
+        for ours, theirs in self._to_left:
             place, few = self._right.layout[theirs], is_whole and len(table) <= NARROWING_MAX
             wanted = {row[place] for found in table.values() for row in each(found)} if few else None
             self._left.narrow(run, ours, wanted)
@@ -363,8 +366,8 @@ class _Hashed(_Joining):
         if table is None:
             if join._left_first and not await self._begin_left(goal):
                 return one_batch([])
-            if join._to_right is not None and not join._begins_right(run):
-                self._lefts = await join._look_left(self._lefts, join._to_right, run)
+            if join._to_right and not join._begins_right(run):
+                self._lefts = await join._look_left(self._lefts, run)
             account = self.hold(Account(run))
             table, rights = await join._build(run, account)
             join._narrow_left(table, rights is None, run)
