@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from shardforge.encoding.storedtypes import ENUM_OIDS
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.functions.context import EvalContext
@@ -87,7 +87,7 @@ _forward(lambda catalog: catalog.table_is_visible, "pg_table_is_visible")
 @implements("pg_type_is_visible", context=True)
 def pg_type_is_visible(context: EvalContext, oid: int) -> bool | None:
     """Whether the bare name finds this type; a row type is as visible as its relation."""
-    if find_type(oid) is not None and oid < ENUM_OIDS.start and oid not in pgdata.EXTENSION_OIDS:
+    if find_type(oid) is not None and oid < ROW_OIDS.start and oid not in pgdata.EXTENSION_OIDS:
         return True
     return context.catalog.type_is_visible(oid)
 
