@@ -118,6 +118,6 @@ def _entries(
     """The keys of all entries, the row of each, and which must not be another row's."""
     if isinstance(maker, TermMaker):
         keys, rows = maker.terms(block, count)
-        return keys, np.array(rows, np.int64), no_rows(len(rows))
+        return keys, rows, no_rows(len(rows))
     keys, unique = maker.keys(block, count)
     return keys, np.arange(count), ~no_rows(count) if unique is None else unique

@@ -8,6 +8,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping, Sequence
 from itertools import groupby
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
@@ -18,11 +19,13 @@ import pyarrow.compute as pc
 
 from shardforge.encoding import keys
 from shardforge.encoding.storedtypes import kind_of
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.bulk.distinct import Coded, distinct
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
+from shardforge.sql.types import oids
 from shardforge.sql.types.collation.columns import column_keys
 from shardforge.sql.types.collation.values import key_type, value_key
-from shardforge.storage.rows.rowblocks import Column, Mask, of_matrix
+from shardforge.storage.rows.rowblocks import Column, Mask, column_with, of_matrix
 from shardforge.storage.rows.valuecodec import fixed, variable
 
 _WORDS: Final = ("int2", "int4", "int8", "oid", "date", "time", "timestamp")
@@ -67,12 +70,39 @@ class KeyPart(NamedTuple):
     order: str = ""
 
 
+_COMPUTED: Final = 1 << 20
+"""From this number on, a block has the values that an index computes, by their places in the index."""
+NOTHING_COMPUTED: Final[Mapping[int, Coded]] = MappingProxyType({})
+
+
 def parts_of(table: Table, index: Index) -> list[KeyPart]:
-    """The columns of an index without expressions."""
+    """The columns of an index, as its keys have them."""
     return [
-        KeyPart(p.column_id, column_of(table, p.column_id).type_oid, p.descending, p.nulls_first, p.recorded_order)
-        for p in index.columns
+        KeyPart(
+            part.column_id if part.expression is None and not part.sort_keys else _COMPUTED + place,
+            oids.BYTEA if part.sort_keys else _value_type(table, part),
+            part.descending,
+            part.nulls_first,
+            part.recorded_order,
+        )
+        for place, part in enumerate(index.columns)
     ]
+
+
+def _value_type(table: Table, part: IndexColumn) -> int:
+    return column_of(table, part.column_id).type_oid if part.expression is None else part.type_oid
+
+
+def indexed_values(table: Table, part: IndexColumn, block: Mapping[int, Column], computed: Coded | None) -> Coded:
+    """The values of an index's column, or their sort keys where these stand for them. `computed`: its expression's."""
+    oid = _value_type(table, part)
+    if computed is None:
+        firsts, codes = distinct([block[part.column_id]])
+        computed = Coded(python_values(block[part.column_id].taken(firsts), oid), codes)
+    if not part.sort_keys:
+        return computed
+    key = value_key(part.recorded_sort_keys, oid)
+    return Coded([None if value is None else key(value) for value in computed.values], computed.codes)
 
 
 def _keyed_values(block: Mapping[int, Column], part: KeyPart) -> tuple[list[Any], int]:
@@ -134,31 +164,43 @@ def _side_by_side(parts: Sequence[Part], count: int) -> Part:
 
 
 class EntryMaker:
-    """Makes the keys of one index's entries, or of the rows themselves. Not for expressions, predicates and terms."""
+    """Makes the keys of one index's entries, or of the rows themselves. Not for terms."""
 
     def __init__(self, table: Table, index: Index) -> None:
         self._space = space = IndexSpace(table, index)
+        self._table = table
         self._index = index
         self._ids = [part.column_id for part in index.columns]
         self._own, self._primary = parts_of(table, index), parts_of(table, table.indexes[0])
         self._place = _pack_place(table.storage_id or table.id, index.number)
         self._shard = [KeyPart(attnum, column_of(table, attnum).type_oid) for attnum in space.shard_key]
 
-    def keys(self, block: Mapping[int, Column], count: int) -> tuple[pa.Array, Mask | None]:
-        """The key of each row's entry, and which of them must not be another's; None: all."""
+    def keys(
+        self, block: Mapping[int, Column], count: int, computed: Mapping[int, Coded] = NOTHING_COMPUTED
+    ) -> tuple[pa.Array, Mask | None]:
+        """The key of each row's entry, and which of them must not be another's; None: all.
+
+        `computed` has the values of the index's expressions, by their places.
+        """
         index = self._index
+        for place, (part, own) in enumerate(zip(index.columns, self._own, strict=True)):
+            if own.attnum >= _COMPUTED:
+                values, codes = indexed_values(self._table, part, block, computed.get(place))
+                block = {**block, own.attnum: column_with(own.oid, values).taken(codes)}
         if not (index.unique or index.primary):
             return self._keys(block, count, with_primary=True), np.zeros(count, np.bool_)
-        nulls = [column.nulls for column in (block[i] for i in self._ids) if column.nulls is not None]
+        nulls = [column.nulls for column in (block[part.attnum] for part in self._own) if column.nulls is not None]
         if not nulls or index.nulls_not_distinct:
             return self._keys(block, count, with_primary=False), None
         some_null = np.logical_or.reduce(nulls)
         alone, plural = (self._keys(block, count, with_primary=with_primary) for with_primary in (False, True))
         return pc.if_else(pa.array(some_null), plural, alone), ~some_null
 
-    def entries(self, block: Mapping[int, Column], row_keys: pa.Array) -> tuple[pa.Array, pa.Array, Mask | None]:
+    def entries(
+        self, block: Mapping[int, Column], row_keys: pa.Array, computed: Mapping[int, Coded] = NOTHING_COMPUTED
+    ) -> tuple[pa.Array, pa.Array, Mask | None]:
         """The keys of all entries, what they hold, and which of them must not be another's; None: all."""
-        keys, unique = self.keys(block, len(row_keys))
+        keys, unique = self.keys(block, len(row_keys), computed)
         return keys, row_keys, unique
 
     def _keys(self, block: Mapping[int, Column], count: int, *, with_primary: bool) -> pa.Array:
@@ -170,7 +212,7 @@ class EntryMaker:
             leading = set(self._space.shard_key)
             head: list[Part] = [b"g", _bytes_of(hashes), canonical, place]
             # Of the primary key behind a plural entry all columns are kept, as `IndexSpace` does.
-            columns = [c for at, c in enumerate(columns) if at >= len(placing) or c.attnum not in leading]
+            columns = [c for at, c in enumerate(columns) if at >= len(placing) or self._ids[at] not in leading]
         elif kind == "range":
             head = [b"r" + place]
         else:

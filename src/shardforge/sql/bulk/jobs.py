@@ -7,15 +7,18 @@ on. So its memory is bounded, and each file is on its way while the next run is 
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import msgspec
 import pyarrow as pa
 
+from shardforge.sql.bulk import stored
 from shardforge.sql.bulk.conversions import converted
-from shardforge.sql.bulk.entries import EntryMaker
+from shardforge.sql.bulk.distinct import Coded
+from shardforge.sql.bulk.entries import NOTHING_COMPUTED, EntryMaker
 from shardforge.sql.bulk.lines import Lines, Numbers
 from shardforge.sql.bulk.messages import (
     CopyRequest,
@@ -27,13 +30,15 @@ from shardforge.sql.bulk.messages import (
     Twice,
 )
 from shardforge.sql.bulk.runs import Runs
-from shardforge.sql.bulk.stored import stored_rows
 from shardforge.sql.bulk.terms import maker_of
 from shardforge.sql.bulk.texts import DoubtError
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.storage.rows.rowblocks import BlockReader, BlockWriter, Column, no_rows, numbered
 from shardforge.storage.rows.versions import Seen as SeenRows
+
+if TYPE_CHECKING:
+    from shardforge.sql.bulk.evaluation import Evaluator
 
 RUN_BYTES: Final = 48 << 20
 """So much is gathered, sorted and written at once; sorting takes about three times as much memory."""
@@ -69,12 +74,17 @@ class _Job:
         assert isinstance(maker, EntryMaker), "the rows themselves are not in an inverted index"
         return maker.keys(block, count)[0]
 
-    def _add_entries(self, first: int, block: Mapping[int, Column], row_keys: pa.Array) -> None:
-        """Gather the entries in the indexes from the `first` on."""
-        for maker, runs in zip(self._makers[first:], self._runs[first:], strict=True):
-            entries, values, unique = maker.entries(block, row_keys)
-            if len(entries):
-                runs.add(entries, values, unique)
+    def _add_entries(
+        self,
+        place: int,
+        block: Mapping[int, Column],
+        row_keys: pa.Array,
+        computed: Mapping[int, Coded] = NOTHING_COMPUTED,
+    ) -> None:
+        """Gather the entries in the index at a place."""
+        entries, values, unique = self._makers[place].entries(block, row_keys, computed)
+        if len(entries):
+            self._runs[place].add(entries, values, unique)
 
     def sort(self) -> Sorted:
         """End the run."""
@@ -134,7 +144,8 @@ class Load(_Job):
         rows = self._writer.rows(block, count)
         keys = self._row_keys(block, count)
         self._runs[0].add(keys, rows, no_rows(count) if self._is_numbered else None)
-        self._add_entries(1, block, keys)
+        for at in range(1, len(self._indexes)):
+            self._add_entries(at, block, keys)
         self._raw.write(data)
         self._blocks.append(place)
         self._raw_size += len(data)
@@ -164,45 +175,63 @@ class Copying(_Job):
         super().__init__(new, chosen, request.folder, plain=request.plain)
         self._whole = not request.indexes
         self._writer = BlockWriter(new.layouts)
-        used = (
-            None if self._whole else {part.column_id for index in (*chosen, old.indexes[0]) for part in index.columns}
-        )
-        self._reader = BlockReader(old.layouts, missing_values(old), used)
+        self._evaluators = _evaluators(request)
+        used = {part.column_id for index in (*chosen, old.indexes[0]) for part in index.columns}
+        used.update(attnum for formula in request.formulas.values() for attnum, _ in formula.columns)
+        self._reader = BlockReader(old.layouts, missing_values(old), None if self._whole else used)
         self._new, self._old = new.layouts[-1], dict(old.layouts[-1])
         self._not_null = [column.id for column in new.columns if column.never_stores_null]
-        self._stored = stored_rows(request.copies, old, request.timestamp, request.spans)
+        self._steps = self._gathering(stored.stored_rows(request.copies, old, request.timestamp, request.spans))
 
-    def gather(self) -> Progress:
-        """Take rows until the run is full, or a moment has passed."""
-        last = b""
-        until = self._rows + ROWS_AT_ONCE
-        for stored in self._stored:
-            last = stored.last
-            if len(stored.keys) and not self._take(stored):
-                return Progress(self._rows, full=False, doubtful=True)
-            if self._full or self._rows >= until:
-                break
-        return Progress(self._rows, self._full, done=not last, last=last)
+    def gather(self, answers: list[bytes] | None = None) -> Progress:
+        """Take rows until the run is full, the node is asked, or a moment has passed. `answers`: to what was asked."""
+        return self._steps.send(answers)
 
-    def _take(self, stored: SeenRows) -> bool:
+    def _gathering(self, rows: Generator[SeenRows, None, None]) -> Generator[Progress, Any, None]:
+        with closing(rows):
+            until = ROWS_AT_ONCE
+            for block in stored.blocks_of(rows, self._reader, stored.BLOCK_ROWS):
+                if len(block.keys) and not (yield from self._take(block.keys, block.columns)):
+                    yield Progress(self._rows, full=False, doubtful=True)
+                if self._full or self._rows >= until:
+                    yield Progress(self._rows, self._full, last=block.last)
+                    until = self._rows + ROWS_AT_ONCE
+        yield Progress(self._rows, self._full, done=True)
+
+    def _take(self, keys: pa.Array, block: dict[int, Column]) -> Generator[Progress, Any, bool]:
         """Gather rows; false where one has NULL in a column that takes none."""
-        count = len(stored.keys)
-        block = self._reader.read(stored.rows)
+        count = len(keys)
         if self._whole:
             if ROWID_COLUMN not in block:
                 block[ROWID_COLUMN] = numbered(self._rows + 1, count)
             block = {column: converted(block[column], self._old.get(column, oid), oid) for column, oid in self._new}
             if any(block[column].nulls is not None for column in self._not_null):
                 return False
-        if self._whole:
             keys = self._row_keys(block, count)
             self._runs[0].add(keys, self._writer.rows(block, count), None)
-            self._add_entries(1, block, keys)
-        else:
-            self._add_entries(0, block, stored.keys)
+        for place in range(1 if self._whole else 0, len(self._indexes)):
+            index = self._indexes[place]
+            evaluator = self._evaluators.get(index.number)
+            if evaluator is None:
+                self._add_entries(place, block, keys)
+                continue
+            chosen, computed = yield from evaluator.indexed(index, block, self._rows)
+            if len(chosen) == count:
+                self._add_entries(place, block, keys, computed)
+            elif len(chosen):
+                some = {attnum: column.taken(chosen) for attnum, column in block.items()}
+                self._add_entries(place, some, keys.take(pa.array(chosen)), computed)
         self._rows += count
         return True
 
     def close(self) -> None:
         """Let go of the copies."""
-        self._stored.close()
+        self._steps.close()
+
+
+def _evaluators(request: CopyRequest) -> dict[int, Evaluator]:
+    if not request.formulas:
+        return {}
+    from shardforge.sql.bulk.evaluation import Evaluator  # loads the executor, which takes a moment
+
+    return {number: Evaluator(formula, request.settings) for number, formula in request.formulas.items()}

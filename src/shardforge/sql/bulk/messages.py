@@ -7,8 +7,11 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
+from shardforge.sql.types.base import TypeSettings
 
+READS_A_SEEK: Final = 50
+"""A worker reads so many keys in their order while it would seek one."""
 FINGERPRINT: Final = "h"
 """The name of the column of fingerprints: see `columns`."""
 PAGE_HEAD_BYTES: Final = 8
@@ -25,6 +28,21 @@ class Settings(msgspec.Struct):
     bytea_output: str
     client_encoding: str
     transaction_us: int | None
+    statement_us: int = 0
+
+
+def settings_of(settings: TypeSettings, statement_us: int = 0) -> Settings:
+    """What a worker is told of a session's settings."""
+    return Settings(
+        settings.timezone,
+        settings.datestyle,
+        settings.intervalstyle,
+        settings.extra_float_digits,
+        settings.bytea_output,
+        settings.client_encoding,
+        settings.transaction_us,
+        statement_us,
+    )
 
 
 class TextFormat(msgspec.Struct, frozen=True):
@@ -141,6 +159,15 @@ class ShardCopy(NamedTuple):
     """An engine may hold other keys too, around a split or a merge. They do not count."""
 
 
+class Formula(msgspec.Struct, frozen=True):
+    """Expressions over a table's rows: see `formulas`."""
+
+    columns: tuple[tuple[int, int], ...]
+    """The attnum and the type of each column that they read."""
+    packed: bytes
+    """Empty if only a session can evaluate them."""
+
+
 class CopyRequest(msgspec.Struct, frozen=True, tag=True):
     """Stored rows of `old`, read from copies of engines, become rows and entries of `new`."""
 
@@ -156,6 +183,44 @@ class CopyRequest(msgspec.Struct, frozen=True, tag=True):
     """The timestamp at which the rows are read."""
     folder: str
     plain: bool
+    formulas: dict[int, Formula]
+    """The expressions and predicates of the indexes that have some, by key number."""
+    settings: Settings
+
+
+class Refers(msgspec.Struct, frozen=True):
+    """A foreign key, and the unique index that has the referenced keys."""
+
+    key: ForeignKey
+    target: Table
+    index: Index
+    copies: tuple[ShardCopy, ...] = ()
+    """Copies of the index's entries. Without them, the node looks up each distinct key."""
+    spans: tuple[tuple[bytes, bytes], ...] = ()
+    rows: int = 0
+    """About how many entries there are."""
+
+
+class CheckRequest(msgspec.Struct, frozen=True, tag=True):
+    """Stored rows of a table, read from copies of engines, are tested against a constraint."""
+
+    copies: tuple[ShardCopy, ...]
+    table: Table
+    spans: tuple[tuple[bytes, bytes], ...]
+    timestamp: int
+    """The timestamp at which the rows are read, and those that they refer to."""
+    formula: Formula
+    """The columns that are read, and the rule about them unless one of the last two fields has it."""
+    settings: Settings
+    not_null: bool
+    refers: Refers | None
+
+
+class Suspects(msgspec.Struct, frozen=True):
+    """The next rows that such a job could not clear, with the columns of its formula only."""
+
+    rows: list[bytes]
+    done: bool
 
 
 class ColumnsRequest(msgspec.Struct, frozen=True, tag=True):
@@ -203,6 +268,8 @@ class Progress(msgspec.Struct, frozen=True):
     """Whether one of the stored rows cannot be in the new table."""
     last: bytes = b""
     """The bound of a copy of stored rows: no later key has been gathered."""
+    asked: tuple[int, list[bytes]] | None = None
+    """The key number of an index, and rows for which the node has to evaluate its formula before the job goes on."""
 
 
 class Sorted(msgspec.Struct, frozen=True):
@@ -214,4 +281,4 @@ class Sorted(msgspec.Struct, frozen=True):
     """A key that is surely there twice."""
 
 
-Request: TypeAlias = LoadRequest | EncodeRequest | CopyRequest | ColumnsRequest
+Request: TypeAlias = LoadRequest | EncodeRequest | CopyRequest | CheckRequest | ColumnsRequest

@@ -21,7 +21,7 @@ from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
@@ -47,23 +47,24 @@ async def engine_copies(
     timestamp: Timestamp,
     work: Work,
     fetch_bytes: int = INFINITY,
+    *,
+    index: Index | None = None,
 ) -> tuple[ShardCopy, ...]:
     """Copies of a table's rows in ascending spans, with every commit on the table up to a timestamp that was allocated.
 
+    With an `index`, they are copies of its entries.
     They end before the spans do once `fetch_bytes` have come from other nodes. Raises: 57P03, StorageError.
     """
     # Who reads a span of an engine also finds the row before it, so a commit on that one counts as well.
-    rows = IndexSpace(table, table.indexes[0]).whole()
+    rows = IndexSpace(table, index or table.indexes[0]).whole()
     copies: list[ShardCopy] = []
-    attempts = 0
     while spans and fetch_bytes > 0:
         shard, parts = next(iter(by_shard(coordinator, spans).items()))
-        attempts += 1
-        path, end = work.folder / f"copy.{attempts}", parts[-1][1]
+        path, end = work.new_path("copy"), parts[-1][1]
         with suppress(MovedError):
             if not await _linked(shard, rows, timestamp, work, path):
                 await shard.ask(Close(timestamp, wait=True, spans=rows))
-                path = work.folder / f"pages.{attempts}"
+                path = work.new_path("pages")
                 end, fetch_bytes = await _fetch(coordinator, parts, work, path, fetch_bytes)
             copies.append(ShardCopy(str(path), parts[0][0], end))
             spans = spans_from(spans, end)

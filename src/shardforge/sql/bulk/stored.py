@@ -2,26 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from bisect import bisect_left
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from itertools import chain, islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
 
+from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
-from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
+from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, READS_A_SEEK, ShardCopy
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.checkpoints import open_copy
+from shardforge.storage.rows.rowblocks import BlockReader, BlockWriter, Column, Mask, joined, no_rows
 from shardforge.storage.rows.versions import Seen, seen_at
 from shardforge.storage.sst.long_scans import pairs_between
 from shardforge.storage.sst.pairs import Pairs, pairs_of
 
 BLOCK_ROWS: Final = 1 << 12
 """This many stored rows are asked for at once, where they are not read from files."""
+BLOCK_BYTES: Final = 16 << 20
+"""Columns are joined until they have so many bytes, at most."""
+PORTION_ROWS: Final = 2000
+"""The node is sent so many rows at once."""
+
+
+class Block(NamedTuple):
+    """Some columns of neighbouring rows."""
+
+    keys: pa.Array
+    columns: dict[int, Column]
+    last: bytes
+    """The last key that was looked at."""
 
 
 def stored_rows(
@@ -37,6 +56,84 @@ def stored_rows(
                 if owns is not None:
                     seen = seen.taken([place for place, key in enumerate(seen.keys.to_pylist()) if owns(key)])
                 yield seen
+
+
+def blocks_of(stored: Iterable[Seen], reader: BlockReader, rows: int) -> Iterator[Block]:
+    """The columns of stored rows, in blocks of at least so many rows. Each block has a fixed cost."""
+    keys: list[pa.Array] = []
+    parts: list[dict[int, Column]] = []
+    count = size = 0
+    last = b""
+    for seen in stored:
+        last = seen.last
+        count += len(seen.keys) or BLOCK_ROWS  # a block also ends amid keys that are no rows
+        if len(seen.keys):
+            keys.append(seen.keys)
+            parts.append(reader.read(seen.rows))
+            size += seen.keys.nbytes + sum(column.values.nbytes for column in parts[-1].values())
+        if count >= rows or size >= BLOCK_BYTES:
+            yield _joined(keys, parts, last)
+            keys, parts, count, size = [], [], 0, 0
+    if keys:
+        yield _joined(keys, parts, last)
+
+
+def _joined(keys: Sequence[pa.Array], parts: Sequence[dict[int, Column]], last: bytes) -> Block:
+    if not keys:
+        return Block(pa.array([], pa.binary()), {}, last)
+    columns = {attnum: joined([part[attnum] for part in parts]) for attnum in parts[0]}
+    return Block(keys[0] if len(keys) == 1 else pa.concat_arrays(keys), columns, last)
+
+
+def portions(block: Mapping[int, Column], columns: Sequence[tuple[int, int]]) -> Iterator[list[bytes]]:
+    """Some columns as rows for the node, which `formulas.widener` reads."""
+    count = len(block[columns[0][0]].values)
+    if count:
+        rows = BlockWriter([columns]).rows(block, count)
+        for start in range(0, count, PORTION_ROWS):
+            yield rows[start : start + PORTION_ROWS].to_pylist()
+
+
+def present(keys: pa.Array, copies: Sequence[ShardCopy], spans: Sequence[Bounds], timestamp: int, stored: int) -> Mask:
+    """Which of some distinct keys a reader at a timestamp finds, in spans that have about `stored` keys.
+
+    The spans are read whole, unless it is quicker to seek each key.
+    """
+    sought = sorted(keys.to_pylist()) if len(keys) * READS_A_SEEK < stored else None
+    found = no_rows(len(keys))
+    for copy in copies:
+        if not Path(copy.path).is_dir():
+            source = _of_pages(copy)
+        else:
+            source = _of_engine(copy, spans) if sought is None else _of_keys(copy, sought)
+        with closing(source):
+            for some in _visible_keys(source, timestamp):
+                found |= pc.is_in(keys, value_set=some).to_numpy(zero_copy_only=False)
+    return found
+
+
+def _visible_keys(source: Iterable[Pairs], timestamp: int) -> Iterator[pa.Array]:
+    keys: list[pa.Array] = []
+    size, decided = 0, b""
+    for pairs in source:
+        seen = seen_at(pairs, timestamp, decided)
+        keys.append(seen.keys)
+        size, decided = size + seen.keys.nbytes, seen.decided
+        if size >= BLOCK_BYTES:
+            yield pa.concat_arrays(keys)
+            keys, size = [], 0
+    if keys:
+        yield pa.concat_arrays(keys)
+
+
+def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, None]:
+    """The versions of some ascending keys."""
+    own = keys[bisect_left(keys, copy.start) : bisect_left(keys, copy.end)]
+    if own:
+        with closing(open_copy(Path(copy.path)).engine) as engine:
+            versions = chain.from_iterable(engine.scan(*mvcc.versions_of(key, prefix_end(key))) for key in own)
+            while pairs := list(islice(versions, BLOCK_ROWS)):
+                yield pairs_of(pairs)
 
 
 def _of_engine(copy: ShardCopy, spans: Sequence[Bounds]) -> Generator[Pairs, None, None]:

@@ -1,8 +1,8 @@
 """The bytes of a COPY FROM in text or CSV as whole columns in stored form. PURE.
 
 pyarrow cuts the bytes into fields. What it would read otherwise than PostgreSQL is refused before, or noticed after:
-the caller then reads those lines one by one, and finds the error, if there is one. Numbers, dates and texts are
-converted a column at a time. Where a column has a value in another form, and for all other types, each value goes
+the caller then reads those lines one by one, and finds the error, if there is one. Numbers, dates, texts and jsonb
+are converted a column at a time. Where a column has a value in another form, and for all other types, each value goes
 through the type's own input function.
 """
 
@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 import pyarrow.csv as csv
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.bulk.documents import stored_documents
 from shardforge.sql.bulk.escapes import unescaped
 from shardforge.sql.bulk.messages import Settings, TextFormat
 from shardforge.sql.catalog.descriptors import Column as TableColumn
@@ -181,6 +182,11 @@ class TextReader:
             return None
         if oid == oids.NUMERIC:
             return _bytes(text) if _all_match(text, _NUMERIC) and not _some_match(text, _NEGATIVE_ZERO) else None
+        if oid == oids.JSONB:
+            stored, left = stored_documents(text)
+            if not pc.any(left).as_py():
+                return stored
+            return pc.replace_with_mask(stored, left, self._one_by_one(column, text.filter(left)))
         if oid == oids.TEXT or (oid == oids.VARCHAR and typmod < 0):
             return _bytes(text)
         if oid in (oids.VARCHAR, oids.BPCHAR):

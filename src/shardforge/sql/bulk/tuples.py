@@ -1,8 +1,8 @@
 """The tuples of a binary COPY FROM as whole columns in stored form. PURE.
 
-Numbers, times and uuids are taken a column at a time. Texts and numerics go on as those of a COPY in text do, and each
-value of another type goes through its receive function. Whatever is wrong is left to the reader of single rows, which
-finds the error.
+Numbers, times and uuids are taken a column at a time. Texts, numerics and jsonb go on as those of a COPY in text do,
+and each value of another type goes through its receive function. Whatever is wrong is left to the reader of single
+rows, which finds the error.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ _RANGES: Final = {
 }
 """The finite values, from the first to behind the last."""
 _TEXTS: Final = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
+_JSONB_VERSION: Final = "\x01"
+"""The binary form of jsonb is this byte and the text."""
 
 _Bytes = npt.NDArray[np.uint8]
 _Numbers = npt.NDArray[np.int64]
@@ -103,6 +105,8 @@ class TupleReader(TextReader):
         given = pc.if_else(pa.array(nulls), None, values) if nulls.any() else values
         if oid in _TEXTS or oid in self._enums:
             return self._column(column, _texts(given)).values
+        if oid == oids.JSONB and pc.all(pc.starts_with(given, _JSONB_VERSION)).as_py():
+            return self._column(column, _texts(pc.binary_replace_slice(given, 0, 1, b""))).values
         fields = given.to_pylist()
         if oid == oids.NUMERIC:
             texts = pa.array([None if field is None else numeric_text(field) for field in fields], pa.string())

@@ -29,10 +29,11 @@ from shardforge.errors import StorageError
 from shardforge.ports import Blocking
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.heap import trim
-from shardforge.sql.bulk.messages import ColumnsRequest, EncodeRequest, LoadRequest, Request
+from shardforge.sql.bulk.messages import CheckRequest, ColumnsRequest, EncodeRequest, LoadRequest, Request
 from shardforge.storage.files import NoSpaceError, failure
 
 if TYPE_CHECKING:
+    from shardforge.sql.bulk.checking import Checking
     from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode
     from shardforge.sql.bulk.jobs import Copying, Load
@@ -82,13 +83,16 @@ class Worker(Protocol):
         ...
 
 
-def _job_of(request: Request) -> Load | Encode | Copying | Columns:
-    from shardforge.sql.bulk.columns import Columns  # loads numpy and pyarrow
+def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns:
+    from shardforge.sql.bulk.checking import Checking  # loads numpy and pyarrow
+    from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode
     from shardforge.sql.bulk.jobs import Copying, Load
 
     if isinstance(request, LoadRequest):
         return Load(request)
+    if isinstance(request, CheckRequest):
+        return Checking(request)
     if isinstance(request, ColumnsRequest):
         return Columns(request)
     return Encode(request) if isinstance(request, EncodeRequest) else Copying(request)
@@ -234,6 +238,12 @@ class Work:
         self._workers = workers
         self._worker: Worker | None = worker
         self._busy = False
+        self._paths = 0
+
+    def new_path(self, kind: str) -> Path:
+        """A path in the job's folder that nothing has yet."""
+        self._paths += 1
+        return self.folder / f"{kind}.{self._paths}"
 
     async def call(self, method: str, *arguments: Any, kind: Any = None) -> Any:
         """The result of a method of the job. Raises: WorkerError."""
@@ -283,6 +293,9 @@ class Workers:
         """The workers that wait for a job, each with the timer that ends it."""
         self._count = 0
         self._warming = asyncio.Lock()
+        self._forgone = 0
+        """The rows of the jobs that were not worth a start, since a pause of `IDLE_SECONDS`."""
+        self._forgone_at = 0.0
 
     @property
     def memory(self) -> int:
@@ -305,6 +318,19 @@ class Workers:
     def spare(self) -> int:
         """How many one statement may have now: others find some too. In place it is the same on every machine."""
         return min(2 if self.in_place else CORES, max(self._most - self._count + 1, 0) // 2)
+
+    def is_worth(self, rows: int, start_rows: int) -> bool:
+        """Whether a worker should do a job of so many rows, if its start costs as much as `start_rows` without one.
+
+        Small jobs add up. So a restore of many small tables gets a worker too, and one statement alone does not.
+        """
+        now = asyncio.get_running_loop().time()
+        self._forgone = rows + (self._forgone if now - self._forgone_at < IDLE_SECONDS else 0)
+        self._forgone_at = now
+        if not self._idle and self._forgone < start_rows:
+            return False
+        self._forgone = 0
+        return True
 
     async def take(self) -> Work:
         """A worker, and a folder for its files."""

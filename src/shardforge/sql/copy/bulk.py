@@ -25,7 +25,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.framing import frames, tuple_at
-from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, Settings, TextFormat, Twice
+from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, TextFormat, Twice, settings_of
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Enum, Table
@@ -421,14 +421,6 @@ def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, 
         constants,
         TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end, form.binary),
         header,
-        Settings(
-            settings.timezone,
-            settings.datestyle,
-            settings.intervalstyle,
-            settings.extra_float_digits,
-            settings.bytea_output,
-            settings.client_encoding,
-            settings.transaction_us,
-        ),
+        settings_of(settings),
         enums,
     )

@@ -100,15 +100,21 @@ def width_of(oid: int) -> str | None:
 
 def constant(oid: int, value: Any, count: int) -> Column:
     """A column with one value in all rows."""
-    nulls = np.ones(count, np.bool_) if value is None else None
+    return column_with(oid, [value]).taken(np.zeros(count, np.int64))
+
+
+def column_with(oid: int, values: Sequence[Any]) -> Column:
+    """A column with these values, which are as the rest of the program has them."""
+    nulls = np.array([value is None for value in values], np.bool_)
     width = fixed(oid)
     if width is None:
-        data = b"" if value is None else variable(oid).encode(value)
-        return Column(pa.array([data], pa.binary()).take(pa.array(np.zeros(count, np.int64))), nulls)
-    packed = filler(width) if value is None else value if width.to_packed is None else width.to_packed(value)
-    if isinstance(packed, bytes):
-        return Column(np.frombuffer(packed * count, _NUMPY[width.code]), nulls)
-    return Column(np.full(count, packed, _NUMPY[width.code]), nulls)
+        encode = variable(oid).encode
+        stored = binary([b"" if value is None else encode(value) for value in values])
+    else:
+        null, pack, kind = filler(width), width.to_packed, _NUMPY[width.code]
+        packed = [null if value is None else value if pack is None else pack(value) for value in values]
+        stored = np.frombuffer(b"".join(packed), kind) if kind.startswith("V") else np.array(packed, kind)
+    return Column(stored, nulls if nulls.any() else None)
 
 
 class _Layout(NamedTuple):

@@ -43,7 +43,7 @@ async def test_no_job_makes_its_folder_while_those_of_an_earlier_start_are_remov
 
     monkeypatch.setattr(shutil, "rmtree", slowly)
     jobs = await asyncio.gather(take(), take())
-    assert set(tmp_path.iterdir()) == {work.folder for work in jobs}
+    assert set(await asyncio.to_thread(list, tmp_path.iterdir())) == {work.folder for work in jobs}
 
 
 async def test_a_worker_waits_its_whole_time_after_each_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,3 +54,14 @@ async def test_a_worker_waits_its_whole_time_after_each_job(tmp_path: Path, monk
         await (await workers.take()).close()
     assert [timer.cancelled() for timer in timers] == [True, True, False]
     workers.close()
+
+
+async def test_small_jobs_add_up_to_a_start_and_then_find_a_worker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    workers = pool(tmp_path, monkeypatch)
+    assert [workers.is_worth(4, 10) for _ in range(3)] == [False, False, True]
+    await (await workers.take()).close()
+    assert workers.is_worth(1, 10)
+    workers.close()
+    assert not workers.is_worth(4, 10)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
@@ -25,7 +26,9 @@ from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_workers import copy_by_files
+from shardforge.sql.ddl.backfill.by_workers import are_distinct, copy_by_files, rows_before_asking
+from shardforge.sql.ddl.backfill.checks import Checked, Rule, Test, verify_by_files
+from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of
@@ -37,9 +40,6 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.stored.expressions import bind_stored, columns_of
 from shardforge.txn.coordinator import Transaction
-
-ROWS_A_TURN: Final = 100
-"""The rows of one batch, which takes some milliseconds without yielding."""
 
 Row = tuple[Any, ...]
 Evaluate = Callable[[Row], Any]
@@ -208,6 +208,8 @@ def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
 
 async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
     """23505 when two rows have the same key in an index whose entries do not tell."""
+    if await are_distinct(ddl, table, index):
+        return
     keys = index_writer(ddl, table, index)
     encode = IndexSpace(table, guard_of(index)).unique_key
     context = ddl.ctx.execution
@@ -241,6 +243,30 @@ async def _found_twice(ddl: Ddl, table: Table, entries: IndexWriter) -> QueryErr
 # ---- verifying -----------------------------------------------------------------------------------
 
 
+async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
+    """Test the rows that may break a rule: all of a small table, and of a large one those that workers cannot clear."""
+    tested, may_ask = 0, True
+    async with aclosing(scan_rows(ddl, table)) as chunks:
+        async for chunk in chunks:
+            await test([row for _, row in chunk])
+            tested += len(chunk)
+            if may_ask and tested >= rows_before_asking():
+                may_ask = False
+                if await verify_by_files(ddl, Checked(table, ddl.transaction, table), rule, test):
+                    return
+
+
+async def verify_condition(ddl: Ddl, table: Table, condition: tree.Expression, error: Callable[[], QueryError]) -> None:
+    """Raise the error when a condition is false for a row."""
+    holds = evaluator(ddl, table, condition)
+
+    async def test(rows: Sequence[Row]) -> None:
+        if any(holds(row) is False for row in rows):
+            raise error()
+
+    await verify_rows(ddl, table, Holds([condition]), test)
+
+
 def contains_nulls(ddl: Ddl, table: Table, column: str) -> QueryError:
     """The error for a NOT NULL that rows already break."""
     return QueryError(
@@ -258,23 +284,25 @@ def check_tester(ddl: Ddl, table: Table, check: Check) -> Callable[[Row], None]:
 
     def test(row: Row) -> None:
         if holds(row) is False:
-            raise QueryError(
-                f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
-                "23514",
-                schema=schema_of(ddl, table).name,
-                table=table.name,
-                constraint=check.name,
-            )
+            raise _violated(ddl, table, check)
 
     return test
 
 
+def _violated(ddl: Ddl, table: Table, check: Check) -> QueryError:
+    return QueryError(
+        f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
+        "23514",
+        schema=schema_of(ddl, table).name,
+        table=table.name,
+        constraint=check.name,
+    )
+
+
 async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
     """23514 when a row does not satisfy the check."""
-    test = check_tester(ddl, table, check)
-    async for chunk in scan_rows(ddl, table):
-        for _, row in chunk:
-            test(row)
+    condition = expressions.bind(ddl, table, check.expression)
+    await verify_condition(ddl, table, condition, lambda: _violated(ddl, table, check))
 
 
 def checks_over(table: Table, attnums: Collection[int]) -> list[Check]:
@@ -292,10 +320,8 @@ def columns_of_index(table: Table, index: Index) -> set[int]:
 
 async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
     """23502 when a row has NULL in the column."""
-    value = evaluator(ddl, table, expressions.bind(ddl, table, quote_identifier(column.name)))
-    async for chunk in scan_rows(ddl, table):
-        if any(value(row) is None for _, row in chunk):
-            raise contains_nulls(ddl, table, column.name)
+    condition = tree.NullTest(expressions.bind(ddl, table, quote_identifier(column.name)), negated=True)
+    await verify_condition(ddl, table, condition, lambda: contains_nulls(ddl, table, column.name))
 
 
 async def verify_virtual(ddl: Ddl, table: Table, column: Column) -> None:
@@ -315,12 +341,14 @@ async def keep_referenced(ddl: Ddl, target: Table) -> None:
 
 async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Table) -> None:
     """23503 when a row's key is not in the referenced table."""
-    keys = ReferencedKeys(referenced(ddl.catalog, key, target))
+    rule = referenced(ddl.catalog, key, target)
+    keys = ReferencedKeys(rule)
     position = stored_positions(table)
     pick = picker([position[column_id] for column_id in key.columns])
     to_target = KeyTypes(table, key, target).to_target
-    async for chunk in scan_rows(ddl, table):
-        wanted = [pick(row) for _, row in chunk]
+
+    async def test(rows: Sequence[Row]) -> None:
+        wanted = [pick(row) for row in rows]
         if key.match_full and any(None in values and any(v is not None for v in values) for values in wanted):
             raise _dangling(ddl, table, key, target, None)
         complete = [values for values in wanted if None not in values]
@@ -329,6 +357,8 @@ async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Ta
         for values, wanted_key, present in zip(complete, sought, found, strict=True):
             if present is None or wanted_key is None:
                 raise _dangling(ddl, table, key, target, values)
+
+    await verify_rows(ddl, table, rule, test)
 
 
 def _dangling(ddl: Ddl, table: Table, key: ForeignKey, target: Table, values: Sequence[Any] | None) -> QueryError:

@@ -12,17 +12,21 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Final, TypeVar
 
+from msgspec.structs import replace
+
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.calls.messages import Close
 from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.convertible import CONVERTIBLE
-from shardforge.sql.bulk.messages import CopyRequest, MadeFile, Progress, Seen, ShardCopy, Sorted, Twice
+from shardforge.sql.bulk.messages import MadeFile, Progress, Seen, ShardCopy, Sorted, Twice
 from shardforge.sql.bulk.sources import engine_copies, estimated_rows, spans_from
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
+from shardforge.sql.catalog.typenames import routines_named
+from shardforge.sql.ddl.backfill.questions import Questions
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.storage.estimation import cuts_of_span
@@ -33,6 +37,10 @@ INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until i
 
 ROWS_MIN: Final = 20_000
 """Fewer are written one by one sooner than a worker has begun."""
+WARM_ROWS_MIN: Final = 1000
+"""The same for a worker that waits for a job."""
+TERMS_A_ROW: Final = 10
+"""A row counts so many times where it has an entry for each of its terms."""
 ROWS_A_WORKER: Final = 200_000
 """With this many more another worker begins, if there is one."""
 FETCH_BYTES: Final = 32 << 20
@@ -61,22 +69,21 @@ async def copy_by_files(
     Raises: DuplicateKeyError.
     """
     workers = ddl.ctx.workers
-    written = [index for index in new.indexes if not indexes or index.number in indexes]
-    if writer.inside or workers is None or not workers.available or not all(index.plain for index in written):
+    if writer.inside or workers is None or not workers.available:
         return False
-    space = IndexSpace(old, old.indexes[0])
-    spans = space.whole()
-    transaction = ddl.transaction
-    if transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans):
+    if has_own_writes(ddl, IndexSpace(old, old.indexes[0]).whole()):
+        return False
+    written = [index for index in new.indexes if not indexes or index.number in indexes]
+    if any(index.state == "delete_only" or not index.is_computable for index in written):
         return False
     timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
-    # Else the rows of a large commit just now would not count.
-    await ddl.store.coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
+    await await_commits(ddl, old, timestamp)
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
-    parts = await _parts(ddl, old, workers_max=1 if numbered else workers.spare)
+    workers_max = 1 if numbered or _calls_users_code(written) else workers.spare
+    _, parts = await parts_of(ddl, workers, old, workers_max=workers_max, indexes=written)
     if not parts:
         return False
-    copier = _Copier(ddl, writer, (old, new), indexes, timestamp, progress)
+    copier = _Copier(writer, old, Questions(ddl, new, indexes), timestamp, progress)
     async with AsyncExitStack() as stack:
         jobs = []
         for part in parts:
@@ -84,7 +91,7 @@ async def copy_by_files(
             copies = await engine_copies(ddl.store.coordinator, old, part, timestamp, work)
             jobs.append((work, copies, part))
         await writer.begin()
-        if not all(await _together([copier.copy(*job) for job in jobs])):
+        if not all(await together([copier.copy(*job) for job in jobs])):
             return False  # what was written stays behind the marker of the statement, which fails
         (first, _, _), *others = jobs
         seen = [await work.call("seen", kind=list[Seen]) for work, _, _ in others]
@@ -95,11 +102,41 @@ async def copy_by_files(
     return True
 
 
-async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Bounds]]:
-    """The spans of a table's rows, for each worker that is worth it; none where rows are better written one by one."""
+def has_own_writes(ddl: Ddl, spans: Sequence[Bounds]) -> bool:
+    """Whether the statement's transaction may have written keys of the spans. A worker would not see them."""
+    transaction = ddl.transaction
+    return transaction.streamed is not None or any(transaction.writes.touches(start, end) for start, end in spans)
+
+
+async def await_commits(ddl: Ddl, table: Table, timestamp: Timestamp) -> None:
+    """Wait for the commits on a table up to a timestamp. Else the rows of a large commit just now would not count."""
+    spans = IndexSpace(table, table.indexes[0]).whole()
+    await ddl.store.coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
+
+
+def _calls_users_code(indexes: Sequence[Index]) -> bool:
+    """Whether the node's answers to a worker may have to wait, which only the statement's own task can do."""
+    texts = [text for index in indexes for text in (index.predicate, *(part.expression for part in index.columns))]
+    return any(routines_named(text) for text in texts if text)
+
+
+def rows_before_asking() -> int:
+    """So many rows are tested one by one before a table's size is estimated, which costs as much."""
+    return ROWS_MIN // 200
+
+
+async def parts_of(
+    ddl: Ddl, workers: Workers, table: Table, *, workers_max: int, indexes: Sequence[Index] = ()
+) -> tuple[int, list[list[Bounds]]]:
+    """At least about how many rows a table has, and their spans for each worker that is worth it.
+
+    There are no spans where the rows are better taken one by one. `indexes` are those that are written.
+    """
+    workers_max = max(workers_max, 1)
     rows = await estimated_rows(ddl.store.coordinator, table, enough=ROWS_A_WORKER * workers_max) or 0
-    if rows < ROWS_MIN:
-        return []
+    weight = rows * (TERMS_A_ROW if any(index.inverted for index in indexes) else 1)
+    if weight < min(ROWS_MIN, WARM_ROWS_MIN) or not workers.is_worth(weight, ROWS_MIN):
+        return rows, []
     spans, count = IndexSpace(table, table.indexes[0]).whole(), min(workers_max, max(1, rows // ROWS_A_WORKER))
     if count > 1 and len(spans) == 1:
         [(start, end)] = spans
@@ -110,16 +147,43 @@ async def _parts(ddl: Ddl, table: Table, *, workers_max: int) -> list[list[Bound
             cuts = cuts_of_span(replica.machine.engine, start, end, count)
         spans = list(pairwise([start, *cuts, end]))
     size = -(-len(spans) // count)
-    return [spans[at : at + size] for at in range(0, len(spans), size)]
+    return rows, [spans[at : at + size] for at in range(0, len(spans), size)]
 
 
-async def _together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
-    """The results of all coroutines. When one fails, the others are given up."""
+async def together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+    """The results of all coroutines. When one fails, the others are given up. A single one runs in this task."""
+    if len(work) == 1:
+        return [await work[0]]
     running = [asyncio.create_task(one) for one in work]
     try:
         return await asyncio.gather(*running)
     finally:
         await cancel_all(running)
+
+
+async def are_distinct(ddl: Ddl, table: Table, index: Index) -> bool:
+    """Whether a worker has found that no two rows have the same key in an index whose entries do not tell."""
+    workers, spans = ddl.ctx.workers, IndexSpace(table, table.indexes[0]).whole()
+    if workers is None or not workers.available or not index.is_computable or has_own_writes(ddl, spans):
+        return False
+    ddl.transaction.begin_statement()
+    timestamp = await ddl.transaction.read_timestamp()
+    await await_commits(ddl, table, timestamp)
+    if not (await parts_of(ddl, workers, table, workers_max=1))[1]:
+        return False
+    unique = replace(index, unique=True)
+    indexes = tuple(unique if one.id == index.id else one for one in table.indexes)
+    questions = Questions(ddl, replace(table, indexes=indexes), (index.number,))
+    async with await workers.take() as work:
+        copies = await engine_copies(ddl.store.coordinator, table, spans, timestamp, work)
+        await questions.begin(work, copies, table, spans, timestamp)
+        found = Progress(0, full=False)
+        while not found.done:
+            found = await questions.gather(work)
+            if found.full or found.done:
+                await work.call("sort", kind=Sorted)
+                await work.call("clear")
+        return await work.call("twice", kind=Twice | None) is None
 
 
 async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:
@@ -129,15 +193,19 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
     Nothing that they remove may be collected before the run is linked, or the entry would come back.
     """
     workers = ddl.ctx.workers
-    if workers is None or not workers.available or not index.plain:
+    if workers is None or not workers.available or not index.is_computable:
+        return False
+    if _calls_users_code([index]):  # it may take any time, and a run holds up those who read versions by their time
+        return False
+    if index.unique and index.predicate is not None:  # it has fewer entries than the table has rows
         return False
     if index.unique and table.sharding.kind == "colocated":  # whose entries cannot be counted quickly
         return False
-    parts = await _parts(ddl, table, workers_max=workers.spare)
+    _, parts = await parts_of(ddl, workers, table, workers_max=workers.spare, indexes=[index])
     if not parts:
         return False
     try:
-        await _together([_fill(ddl, workers, (table, index), part, progress) for part in parts])
+        await together([_fill(ddl, workers, (table, index), part, progress) for part in parts])
     except DuplicateKeyError:
         return False
     return not index.unique or await _all_have_entries(ddl, table, index)
@@ -160,19 +228,17 @@ async def _fill_run(
     """
     table, index = target
     coordinator = ddl.store.coordinator
+    questions = Questions(ddl, table, (index.number,))
     pinned = coordinator.oracle.last  # below the moment's timestamp
     coordinator.snapshots.pin(pinned)
     try:
         entries = IndexSpace(table, index).whole()
         async with await workers.take() as work, moment(coordinator, entries) as now:
             copies = await engine_copies(coordinator, table, spans, now.timestamp, work, FETCH_BYTES)
-            numbers = (index.number,)
-            await work.begin(
-                CopyRequest(copies, table, table, numbers, tuple(spans), now.timestamp, str(work.folder), work.plain)
-            )
+            await questions.begin(work, copies, table, spans, now.timestamp)
             found = Progress(0, full=False)
             while not (found.full or found.done):
-                before, found = found, await work.call("gather", kind=Progress)
+                before, found = found, await questions.gather(work)
                 progress.rows += found.rows - before.rows
             if found.rows:
                 run: Sorted = await work.call("sort", kind=Sorted)
@@ -207,18 +273,11 @@ class _Copier:
     """Writes the rows of one table as those of another one, or entries of some indexes only; with several workers."""
 
     def __init__(
-        self,
-        ddl: Ddl,
-        writer: BulkWriter,
-        tables: tuple[Table, Table],
-        indexes: tuple[int, ...],
-        timestamp: Timestamp,
-        progress: IndexProgress | None,
+        self, writer: BulkWriter, old: Table, questions: Questions, timestamp: Timestamp, progress: IndexProgress | None
     ) -> None:
-        self._ddl = ddl
         self._writer = writer
-        self._tables = tables
-        self._indexes = indexes
+        self._old = old
+        self._questions = questions
         self._timestamp = timestamp
         self._progress = progress
         self.rows = 0
@@ -226,14 +285,10 @@ class _Copier:
 
     async def copy(self, work: Work, copies: tuple[ShardCopy, ...], spans: Sequence[Bounds]) -> bool:
         """The rows of some spans. False: one of them cannot be in the new table. Raises: DuplicateKeyError."""
-        old, new = self._tables
-        folder = str(work.folder)
-        await work.begin(
-            CopyRequest(copies, old, new, self._indexes, tuple(spans), self._timestamp, folder, work.plain)
-        )
+        await self._questions.begin(work, copies, self._old, spans, self._timestamp)
         found = Progress(0, full=False)
         while not found.done:
-            before, found = found, await work.call("gather", kind=Progress)
+            before, found = found, await self._questions.gather(work)
             self.rows += found.rows - before.rows
             if self._progress is not None:
                 self._progress.rows = self.rows

@@ -12,8 +12,10 @@ from contextlib import AbstractContextManager, aclosing, nullcontext
 from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
+from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.typenames import routines_named
+from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
     Row,
@@ -25,6 +27,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
     scan_rows,
 )
 from shardforge.sql.ddl.backfill.by_workers import copy_by_files
+from shardforge.sql.ddl.backfill.checks import Checked, verify_by_files
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, row_codec
@@ -74,6 +77,7 @@ class Conversion:
             function if place in used else _no_value for place, function in enumerate(self._functions)
         ]
         self._required = [(rows.position[c.id], c.name) for c in new.columns if c.never_stores_null]
+        self.conditions = [expressions.bind(ddl, new, check.expression) for check in checks]
         self.checks = [check_tester(ddl, new, check) for check in checks]
 
     async def row(self, source: Row) -> Row:
@@ -87,10 +91,15 @@ class Conversion:
             if row[position] is None:
                 raise contains_nulls(self._ddl, self.new, name)
         if self.checks:
-            with self._as_owner():
+            await self.test([row])
+        return row
+
+    async def test(self, rows: Sequence[Row]) -> None:
+        """Raise 23514 when one of some new rows does not satisfy a check."""
+        with self._as_owner():
+            for row in rows:
                 for test in self.checks:
                     test(row)
-        return row
 
     async def key(self, source: Row) -> bytes:
         """Where the new row is."""
@@ -144,7 +153,7 @@ async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Tr
     """
     try:
         if conversion.is_plain and await copy_by_files(ddl, conversion.old, conversion.new, (), writer, reading):
-            if conversion.checks:  # workers evaluate no expressions
+            if conversion.checks:
                 await _test_rows(ddl, conversion, reading)
             return
         async with aclosing(scan_rows(ddl, conversion.old, reading)) as chunks:
@@ -158,6 +167,11 @@ async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Tr
 
 
 async def _test_rows(ddl: Ddl, conversion: Conversion, reading: Transaction | None) -> None:
+    if reading is None:
+        ddl.transaction.begin_statement()
+    checked = Checked(conversion.old, reading or ddl.transaction, conversion.new)
+    if await verify_by_files(ddl, checked, Holds(conversion.conditions), conversion.test):
+        return
     async with aclosing(scan_rows(ddl, conversion.old, reading)) as chunks:
         async for chunk in chunks:
             for _, source in chunk:

@@ -81,7 +81,8 @@ class BulkWriter:
             files: list[MadeFile] = await work.call("write", timestamp, boundaries, kind=list[MadeFile])
             return files
 
-        await ingest(self._ddl.store.coordinator, work.blocking, run.spans, write)
+        if run.spans:  # a partial index may have no entries for the rows
+            await ingest(self._ddl.store.coordinator, work.blocking, run.spans, write)
         await work.call("clear")
         return None
 

@@ -8,6 +8,7 @@ src/backend/partitioning/partbounds.c (check_new_partition_bound).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -17,7 +18,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.partitions import attnums_in, partitions_of
-from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.bulk.formulas import Belongs, Level, Row
 from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
 from shardforge.sql.catalog.partitioning import (
@@ -35,9 +37,9 @@ from shardforge.sql.ddl.backfill.by_rows import (
     build_index,
     evaluator,
     keep_referenced,
-    scan_rows,
     verify_check,
     verify_foreign_key,
+    verify_rows,
 )
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
@@ -244,16 +246,27 @@ async def check_rows(ddl: Ddl, table: Table, message: str) -> None:
     if table.partitioning is not None:
         return
     layout = {ColumnId(attnum): offset for attnum, offset in stored_positions(table).items()}
-    levels = [
-        (member, [compile_expression(value, layout) for value in member.key])
-        for member in ChangePlanner(ddl.catalog).of_table(table).within
-    ]
+    within = ChangePlanner(ddl.catalog).of_table(table).within
+    levels = [(member, [compile_expression(value, layout) for value in member.key]) for member in within]
     context = ddl.ctx.execution
-    async for chunk in scan_rows(ddl, table):
-        for _, row in chunk:
+
+    async def test(rows: Sequence[Row]) -> None:
+        for row in rows:
             for member, key in levels:
                 if member.map.find([value(row, context) for value in key]) != member.name:
                     raise QueryError(message, "23514", schema=schema_of(ddl, table).name, table=table.name)
+
+    await verify_rows(ddl, table, Belongs([_level(ddl, member.name, member.key) for member in within]), test)
+
+
+def _level(ddl: Ddl, oid: int, key: Sequence[Expression]) -> Level:
+    """What decides whether a row belongs in a partition. Only a default partition depends on the others."""
+    partition = ddl.existing_table(oid)
+    assert partition.bound is not None, "it is a partition"
+    above = ddl.existing_table(partition.bound.parent)
+    assert above.partitioning is not None, "it has a partition"
+    deciding = partitions_of(ddl.catalog, above) if partition.bound.default else [partition]
+    return Level(above.partitioning, [(one.id, one.bound) for one in deciding if one.bound is not None], oid, key)
 
 
 def lineage(ddl: Ddl, table: Table) -> set[int]:

@@ -21,7 +21,7 @@ from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import evaluator, scan_rows
+from shardforge.sql.ddl.backfill.by_rows import verify_condition
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
@@ -240,13 +240,13 @@ def _value(column: Column) -> tree.ColumnRef:
 async def _verify_rows(
     ddl: Ddl, table: Table, column: Column, condition: tree.Expression, what: str, sqlstate: str
 ) -> None:
-    holds = evaluator(ddl, table, condition)
-    async for chunk in scan_rows(ddl, table):
-        if any(holds(row) is False for _, row in chunk):
-            raise QueryError(
-                f'column "{column.name}" of table "{table.name}" contains {what}',
-                sqlstate,
-                schema=schema_of(ddl, table).name,
-                table=table.name,
-                column=column.name,
-            )
+    def error() -> QueryError:
+        return QueryError(
+            f'column "{column.name}" of table "{table.name}" contains {what}',
+            sqlstate,
+            schema=schema_of(ddl, table).name,
+            table=table.name,
+            column=column.name,
+        )
+
+    await verify_condition(ddl, table, condition, error)

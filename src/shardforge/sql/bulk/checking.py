@@ -1,0 +1,86 @@
+"""The job that tests a constraint on stored rows. It reads only the columns that the constraint names.
+
+The job only clears rows. It sends the node one row for each combination of values that it cannot clear. The node tests
+these *suspects* as it tests the rows of a small table, so the errors are the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import closing
+from typing import Final
+
+import numpy as np
+
+from shardforge.sql.bulk.conversions import converted
+from shardforge.sql.bulk.distinct import distinct
+from shardforge.sql.bulk.entries import EntryMaker
+from shardforge.sql.bulk.messages import CheckRequest, Suspects
+from shardforge.sql.bulk.stored import blocks_of, portions, present, stored_rows
+from shardforge.sql.catalog.missing import missing_values
+from shardforge.storage.rows.rowblocks import BlockReader, Column, no_rows
+
+ROWS_AT_ONCE: Final = 1 << 16
+"""Expressions are evaluated for so many rows together."""
+KEYS_AT_ONCE: Final = 1 << 20
+"""The distinct keys of so many rows are looked up together."""
+
+
+class Checking:
+    """Reads stored rows."""
+
+    def __init__(self, request: CheckRequest) -> None:
+        self._steps = _suspects(request)
+
+    def suspects(self) -> Suspects:
+        """Read on until there are suspects, or a moment has passed."""
+        rows = next(self._steps, None)
+        return Suspects(rows or [], done=rows is None)
+
+    def close(self) -> None:
+        """Let go of the copies."""
+        self._steps.close()
+
+
+def _suspects(request: CheckRequest) -> Generator[list[bytes], None, None]:
+    table, columns, test = request.table, request.formula.columns, _test_of(request)
+    reader = BlockReader(table.layouts, missing_values(table), dict(columns))
+    types = dict(table.layouts[-1])
+    with closing(stored_rows(request.copies, table, request.timestamp, request.spans)) as stored:
+        for number, block in enumerate(blocks_of(stored, reader, KEYS_AT_ONCE if request.refers else ROWS_AT_ONCE)):
+            if number:
+                yield []
+            if len(block.keys):
+                yield from test({at: converted(block.columns[at], types[at], oid) for at, oid in columns})
+
+
+def _test_of(request: CheckRequest) -> Callable[[Mapping[int, Column]], Iterator[list[bytes]]]:
+    if request.refers is not None:
+        return lambda block: _dangling(request, block)
+    if request.not_null:
+        return lambda block: _with_nulls(request, block)
+    from shardforge.sql.bulk.evaluation import Evaluator  # loads the executor, which takes a moment
+
+    return Evaluator(request.formula, request.settings).broken
+
+
+def _with_nulls(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[list[bytes]]:
+    [(attnum, column)] = block.items()
+    if column.nulls is not None and column.nulls.any():
+        yield from portions({attnum: column.taken(np.flatnonzero(column.nulls)[:1])}, request.formula.columns)
+
+
+def _dangling(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[list[bytes]]:
+    """Yield the distinct keys that were not found. Those with a NULL refer to nothing, and MATCH FULL may mind that."""
+    refers = request.refers
+    assert refers is not None, "the constraint is a foreign key"
+    firsts, _ = distinct(list(block.values()))
+    nulls = np.array([no_rows(len(firsts)) if c.nulls is None else c.nulls[firsts] for c in block.values()])
+    cleared = nulls.all(axis=0) if refers.key.match_full else nulls.any(axis=0)
+    complete = np.flatnonzero(~nulls.any(axis=0))
+    if refers.copies and len(complete):
+        pairs = zip(refers.key.columns, refers.key.target_columns, strict=True)
+        sought = {theirs: Column(block[own].taken(firsts[complete]).values) for own, theirs in pairs}
+        keys = EntryMaker(refers.target, refers.index).keys(sought, len(complete))[0]
+        cleared[complete] = present(keys, refers.copies, refers.spans, request.timestamp, refers.rows)
+    return portions({at: column.taken(firsts[~cleared]) for at, column in block.items()}, request.formula.columns)

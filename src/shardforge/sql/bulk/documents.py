@@ -1,0 +1,77 @@
+"""A column of JSON texts as stored jsonb. PURE.
+
+The type's input function makes a tree with a Python call for each number and object, and another function writes the
+tree with a call for each value. Here C reads and writes all values. Python only looks at the keys of each object, whose
+order it remembers, and at numbers with a fraction. A text that comes again in a block is read once.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import lru_cache
+from typing import Any, Final, NoReturn
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shardforge.errors import DatabaseError
+from shardforge.sql.types.json.codecs import json_number
+from shardforge.sql.types.json.long_trees import json_key_order
+from shardforge.storage.rows.rowblocks import binary
+from shardforge.storage.rows.valuecodec import LARGE_JSON
+
+_ODD_ESCAPE: Final = r"\\u(0000|[dD][89a-fA-F])"
+"""No text has a null character, or half of a surrogate pair. Python's reader takes both."""
+_KEYS_MAX: Final = 64
+"""The order of more keys is not remembered."""
+_BLANKS: Final = " \t\n\r"
+
+
+def _order_of(keys: tuple[str, ...]) -> tuple[str, ...] | None:
+    """The keys in the order of jsonb; None if they are in it."""
+    ordered = tuple(sorted(keys, key=json_key_order))
+    return None if ordered == keys else ordered
+
+
+_known_order: Final = lru_cache(maxsize=1 << 12)(_order_of)
+
+
+def _ordered(members: dict[str, Any]) -> dict[str, Any]:
+    keys = tuple(members)
+    order = _known_order(keys) if len(keys) <= _KEYS_MAX else _order_of(keys)
+    return members if order is None else {key: members[key] for key in order}
+
+
+@lru_cache(maxsize=1 << 12)
+def _fraction(text: str) -> msgspec.Raw:
+    return msgspec.Raw(str(json_number(text)).encode())
+
+
+def _refuse(name: str) -> NoReturn:
+    raise ValueError(name)
+
+
+_read: Final = json.JSONDecoder(object_hook=_ordered, parse_float=_fraction, parse_constant=_refuse).raw_decode
+_write: Final = msgspec.json.Encoder().encode
+
+
+def stored_documents(texts: pa.Array) -> tuple[pa.Array, pa.Array]:
+    """The stored form of each text, and a mask of those that the type's input function has to read instead.
+
+    Those have no bytes here, as NULL has none.
+    """
+    coded = pc.utf8_trim(texts, _BLANKS).dictionary_encode(null_encoding="encode")
+    known = coded.dictionary
+    odd = pc.or_(pc.match_substring_regex(known, _ODD_ESCAPE), pc.greater(pc.binary_length(known), LARGE_JSON))
+    stored = binary([b"" if text is None else _stored(text) for text in pc.if_else(odd, None, known).to_pylist()])
+    found = stored.take(coded.indices)
+    return found, pc.and_(pc.equal(pc.binary_length(found), 0), texts.is_valid())
+
+
+def _stored(text: str) -> bytes:
+    try:
+        tree, end = _read(text)
+        return _write(tree) if end == len(text) else b""
+    except (ValueError, RecursionError, DatabaseError):
+        return b""

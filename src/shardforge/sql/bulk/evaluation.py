@@ -1,0 +1,125 @@
+"""A worker evaluates expressions, by the executor's own functions, for the distinct rows of a block.
+
+A worker raises no error of SQL. Where an expression fails, or needs a session, it leaves the block's rows to the node.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Generator, Iterator, Mapping
+from typing import Any, Final, NoReturn
+
+import msgspec
+import numpy as np
+
+from shardforge.sql.bind import tree
+from shardforge.sql.bulk.distinct import Coded, Places, distinct
+from shardforge.sql.bulk.entries import python_values
+from shardforge.sql.bulk.formulas import Belongs, Holds, Indexed, Row, answer_codec
+from shardforge.sql.bulk.messages import Formula, Progress, Settings
+from shardforge.sql.bulk.stored import portions
+from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.partitioning import PartitionMap
+from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.functions.context import EvalContext
+from shardforge.storage.rows.rowblocks import Column
+
+Block = Mapping[int, Column]
+
+
+class _NoSessionError(Exception):
+    """An expression has asked for something that only a session has."""
+
+
+class _Absent:
+    def __getattr__(self, name: str) -> NoReturn:
+        raise _NoSessionError
+
+
+_ABSENT: Final[Any] = _Absent()
+
+
+class _Context:
+    """The context of compiled expressions. It has the settings that texts and times depend on, and nothing else."""
+
+    def __init__(self, settings: Settings) -> None:
+        known: Any = _Absent()
+        vars(known).update(msgspec.structs.asdict(settings), version=0)
+        self.eval = EvalContext(settings=known, session=_ABSENT, clock=_ABSENT, random=_ABSENT, catalog=_ABSENT)
+        self.eval.transaction_us, self.eval.statement_us = settings.transaction_us or 0, settings.statement_us
+        self.computed: dict[Any, Any] = {}
+
+
+class Evaluator:
+    """Evaluates one formula."""
+
+    def __init__(self, formula: Formula, settings: Settings) -> None:
+        self.columns = formula.columns
+        self._packed = formula.packed
+        self._context = _Context(settings)
+        self._evaluate: Callable[[list[Row]], list[Any]] | None = None
+
+    def distinct(self, block: Block) -> tuple[dict[int, Column], Places]:
+        """The distinct rows of the columns that are read, and the place of each row among them."""
+        firsts, codes = distinct([block[attnum] for attnum, _ in self.columns])
+        return {attnum: block[attnum].taken(firsts) for attnum, _ in self.columns}, codes
+
+    def results(self, block: Block) -> list[Any] | None:
+        """For each row, whether it keeps a rule, or what `Indexed` gives. None: the node has to evaluate them."""
+        if not self._packed:
+            return None
+        rows = list(zip(*(python_values(block[attnum], oid) for attnum, oid in self.columns), strict=True))
+        try:
+            if self._evaluate is None:
+                self._evaluate = self._compiled(pickle.loads(self._packed))
+            return self._evaluate(rows)
+        except Exception:  # noqa: BLE001 - the node evaluates the same rows, and raises the error if there is one
+            return None
+
+    def _compiled(self, computed: Indexed | Holds | Belongs) -> Callable[[list[Row]], list[Any]]:
+        layout = {tree.ColumnId(attnum): place for place, (attnum, _) in enumerate(self.columns)}
+        context = self._context
+        if isinstance(computed, Indexed):
+            return computed.compiled(layout, context)
+        tests: list[Function] = []
+        if isinstance(computed, Holds):
+            tests += [compile_expression(condition, layout) for condition in computed.expressions]
+        else:
+            for partitioning, bounds, own, key in computed.levels:
+                values = [compile_expression(part, layout) for part in key]
+                tests.append(_belonging(PartitionMap(partitioning, bounds), own, values))
+        if len(tests) == 1:
+            [only] = tests
+            return lambda rows: [only(row, context) is not False for row in rows]
+        return lambda rows: [all(test(row, context) is not False for test in tests) for row in rows]
+
+    def broken(self, block: Block) -> Iterator[list[bytes]]:
+        """Yield the distinct rows that may break the rule."""
+        rows, _ = self.distinct(block)
+        kept = self.results(rows)
+        if kept is not None:
+            places = np.flatnonzero(~np.array(kept, np.bool_))
+            rows = {attnum: column.taken(places) for attnum, column in rows.items()}
+        return portions(rows, self.columns)
+
+    def indexed(
+        self, index: Index, block: Block, gathered: int
+    ) -> Generator[Progress, list[bytes], tuple[Places, dict[int, Coded]]]:
+        """Return the rows that have entries, and their values of the index's expressions, by the places of those.
+
+        It yields the rows that the node has to evaluate, and is sent the answers.
+        """
+        rows, codes = self.distinct(block)
+        results = self.results(rows)
+        if results is None:
+            results, decode = [], answer_codec(index).decode
+            for asked in portions(rows, self.columns):
+                results += map(decode, (yield Progress(gathered, full=False, asked=(index.number, asked))))
+        has_entries, *values = zip(*results, strict=True)
+        chosen = np.flatnonzero(np.array(has_entries, np.bool_)[codes])
+        places = [place for place, part in enumerate(index.columns) if part.expression is not None]
+        return chosen, {place: Coded(some, codes[chosen]) for place, some in zip(places, values, strict=True)}
+
+
+def _belonging(partitions: PartitionMap, own: int, key: list[Function]) -> Function:
+    return lambda row, context: partitions.find([value(row, context) for value in key]) == own

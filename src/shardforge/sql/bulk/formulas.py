@@ -1,0 +1,120 @@
+"""Expressions on their way to a worker, and the rows about which the worker asks in return. PURE.
+
+A worker gets the tree that the session has bound, so both evaluate the same. It has no session, and so no functions of
+users and no catalog. It sends the rows that it cannot evaluate to the node, with only the columns that are read.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bulk.messages import Formula
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Index, PartitionBound, Partitioning, Table
+from shardforge.sql.execute.expressions import Layout, compile_expression
+from shardforge.sql.types import oids
+from shardforge.sql.types.values import Jsonb
+from shardforge.storage.rows.rowcodec import RowCodec
+
+Row = tuple[Any, ...]
+
+
+class Indexed(NamedTuple):
+    """What an index computes of a row: whether it has entries, and then the values of the index's expressions."""
+
+    predicate: tree.Expression | None
+    values: Sequence[tree.Expression]
+
+    @property
+    def expressions(self) -> list[tree.Expression]:
+        """All that is evaluated."""
+        return [*([] if self.predicate is None else [self.predicate]), *self.values]
+
+    def compiled(self, layout: Layout, context: Any) -> Callable[[Sequence[Row]], list[Row]]:
+        """A function from rows to these results. A row without entries has no values, as computing them may fail."""
+        holds = None if self.predicate is None else compile_expression(self.predicate, layout)
+        values = [compile_expression(value, layout) for value in self.values]
+        left_out = (False, *[None] * len(values))
+        return lambda rows: [
+            (True, *[value(row, context) for value in values]) if holds is None or holds(row, context) else left_out
+            for row in rows
+        ]
+
+
+class Holds(NamedTuple):
+    """The rule that none of some conditions is false."""
+
+    expressions: Sequence[tree.Expression]
+
+
+class Level(NamedTuple):
+    """A partitioned table above a partition."""
+
+    partitioning: Partitioning
+    bounds: Sequence[tuple[int, PartitionBound]]
+    """The partitions that decide whether a row belongs to `own`, by their oids."""
+    own: int
+    key: Sequence[tree.Expression]
+
+
+class Belongs(NamedTuple):
+    """The rule that a row belongs in its partition."""
+
+    levels: Sequence[Level]
+
+    @property
+    def expressions(self) -> list[tree.Expression]:
+        """All that is evaluated."""
+        return [part for level in self.levels for part in level.key]
+
+
+class _Packer(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        return (Jsonb, (value.value,)) if isinstance(value, Jsonb) else NotImplemented  # its class may be compiled
+
+
+def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
+    """The message for expressions over a table's attnums."""
+    columns = typed_columns(table, walk.references(computed.expressions))
+    if _calls_users_code(computed.expressions):
+        return Formula(columns, b"")
+    packed = io.BytesIO()
+    try:
+        _Packer(packed).dump(computed)
+    except (pickle.PicklingError, TypeError, RecursionError):
+        return Formula(columns, b"")
+    return Formula(columns, packed.getvalue())
+
+
+def _calls_users_code(expressions: Iterable[tree.Expression]) -> bool:
+    """Whether one of the expressions calls a function that is not built in."""
+    parts = (part for expression in expressions for part in walk.nodes(expression))
+    return any(getattr(part, "proc", 0) >= FIRST_USER_OID for part in parts)
+
+
+def typed_columns(table: Table, attnums: Iterable[int]) -> tuple[tuple[int, int], ...]:
+    """(attnum, type) of some stored columns, in their order. A row has at least one, so none gives the first."""
+    wanted, layout = set(attnums), table.layouts[-1]
+    return tuple((attnum, oid) for attnum, oid in layout if attnum in wanted) or (layout[0],)
+
+
+def widener(table: Table, columns: Sequence[tuple[int, int]]) -> Callable[[bytes], Row]:
+    """A function from a row that a worker has sent to a row of the table, whose other columns are NULL."""
+    decode = RowCodec([columns]).decode
+    sent = {attnum: place for place, (attnum, _) in enumerate(columns)}
+    places = [sent.get(attnum) for attnum, _ in table.layouts[-1]]
+
+    def widened(data: bytes) -> Row:
+        values = decode(data)
+        return tuple([None if place is None else values[place] for place in places])
+
+    return widened
+
+
+def answer_codec(index: Index) -> RowCodec:
+    """The codec of what `Indexed` gives for a row."""
+    types = [oids.BOOL, *(part.type_oid for part in index.columns if part.expression is not None)]
+    return RowCodec([list(enumerate(types, 1))])

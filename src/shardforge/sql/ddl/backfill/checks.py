@@ -1,0 +1,119 @@
+"""Workers test a constraint on the rows of a table: see `sql.bulk.checking`.
+
+They read at the snapshot of the transaction that would read the rows otherwise. So a table and the one that it refers
+to are seen at one moment, also while others write to both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.encoding.storedtypes import kind_of
+from shardforge.ids import INFINITY, Timestamp
+from shardforge.scheduler.yielding import yield_now
+from shardforge.sql.bind import tree
+from shardforge.sql.bulk.amounts import by_shard
+from shardforge.sql.bulk.formulas import Belongs, Holds, Row, formula_of, typed_columns, widener
+from shardforge.sql.bulk.messages import READS_A_SEEK, CheckRequest, Formula, Refers, Suspects, settings_of
+from shardforge.sql.bulk.sources import engine_copies, estimated_rows
+from shardforge.sql.bulk.workers import Work
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace, column_of
+from shardforge.sql.ddl.backfill.by_workers import await_commits, has_own_writes, parts_of, together
+from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.plan.table_changes import Referenced
+from shardforge.sql.stored.expressions import is_volatile
+from shardforge.txn.coordinator import Transaction
+
+Rule: TypeAlias = Holds | Belongs | Referenced
+Test: TypeAlias = Callable[[Sequence[Row]], Awaitable[None]]
+"""Raises the error for the first row that breaks a rule. It reads only the columns that the rule names."""
+
+TARGET_ROWS_MIN: Final = 500
+"""The node finds all keys of a smaller table sooner than a worker has a copy of it."""
+_INTEGERS: Final = frozenset(("int2", "int4", "int8"))
+
+
+class Checked(NamedTuple):
+    """The rows that a rule is about."""
+
+    table: Table
+    reading: Transaction
+    typed: Table
+    """The table with the types in which the rule reads the columns. A rewrite may have changed them."""
+
+
+async def verify_by_files(ddl: Ddl, checked: Checked, rule: Rule, test: Test) -> bool:
+    """Have workers read the rows, and test those that they cannot clear. False: that is to be done by rows."""
+    table, workers, coordinator = checked.table, ddl.ctx.workers, ddl.store.coordinator
+    if workers is None or not workers.available or has_own_writes(ddl, IndexSpace(table, table.indexes[0]).whole()):
+        return False
+    if not isinstance(rule, Referenced) and any(map(is_volatile, rule.expressions)):  # each row needs its own call
+        return False
+    timestamp = await checked.reading.read_timestamp()
+    await await_commits(ddl, table, timestamp)
+    rows, parts = await parts_of(ddl, workers, table, workers_max=workers.spare)
+    if not parts:
+        return False
+    formula, not_null = _formula(checked.typed, rule)
+    context = ddl.ctx.execution.eval
+    settings, widened = settings_of(context.settings, context.statement_us), widener(checked.typed, formula.columns)
+    async with AsyncExitStack() as stack:
+        jobs: list[Work] = []
+        refers = None
+        for part in parts:
+            work = await stack.enter_async_context(await workers.take())
+            copies = await engine_copies(coordinator, table, part, timestamp, work)
+            if isinstance(rule, Referenced):
+                refers = await _refers(ddl, checked.typed, rule, rows, timestamp, work)
+            await work.begin(CheckRequest(copies, table, tuple(part), timestamp, formula, settings, not_null, refers))
+            jobs.append(work)
+        while jobs:
+            found: list[Suspects] = await together([work.call("suspects", kind=Suspects) for work in jobs])
+            for suspects in found:
+                for start in range(0, len(suspects.rows), ROWS_A_TURN):
+                    await test([widened(row) for row in suspects.rows[start : start + ROWS_A_TURN]])
+                    await yield_now()
+            jobs = [work for work, suspects in zip(jobs, found, strict=True) if not suspects.done]
+    return True
+
+
+def _formula(table: Table, rule: Rule) -> tuple[Formula, bool]:
+    """What a worker reads and evaluates, and whether the rule is only that a stored column is not NULL."""
+    if isinstance(rule, Referenced):
+        return Formula(typed_columns(table, rule.key.columns), b""), False
+    match rule:
+        case Holds([tree.NullTest(arg=tree.ColumnRef(column=attnum), negated=True, row=False)]):
+            return Formula(typed_columns(table, [attnum]), b""), True
+    return formula_of(table, rule), False
+
+
+async def _refers(ddl: Ddl, table: Table, rule: Referenced, rows: int, timestamp: Timestamp, work: Work) -> Refers:
+    """A foreign key of a table with so many rows, with copies of the referenced keys if a worker is to look there."""
+    key, target, index, coordinator = rule.key, rule.target, rule.index, ddl.store.coordinator
+    spans = IndexSpace(target, index).whole()
+    if not _has_same_keys(table, rule) or has_own_writes(ddl, spans):
+        return Refers(key, target, index)
+    theirs = await estimated_rows(coordinator, target, enough=rows * READS_A_SEEK) or 0
+    is_here = all(coordinator.client.host.find(shard.id) is not None for shard in by_shard(coordinator, spans))
+    is_vast = theirs >= rows * READS_A_SEEK  # then the estimate has stopped, and few of the keys are wanted
+    if theirs < TARGET_ROWS_MIN or (is_vast and not is_here):
+        return Refers(key, target, index)
+    copies = await engine_copies(coordinator, target, spans, timestamp, work, index=index)
+    return Refers(key, target, index, copies, tuple(spans), INFINITY if is_vast else theirs)
+
+
+def _has_same_keys(table: Table, rule: Referenced) -> bool:
+    """Whether the stored values of the referring columns give the keys of one referenced index, as they are."""
+    key, target = rule.key, rule.target
+    if rule.parts is not None or not set(IndexSpace(target, rule.index).shard_key) <= set(key.target_columns):
+        return False
+    for attnum, other in zip(key.columns, key.target_columns, strict=True):
+        own, theirs = column_of(table, attnum).type_oid, column_of(target, other).type_oid
+        kinds = {kind_of(own), kind_of(theirs)}
+        if not (own == theirs or kinds == {"text"} or kinds <= _INTEGERS):
+            return False
+    return True

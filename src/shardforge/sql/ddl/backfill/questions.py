@@ -1,0 +1,76 @@
+"""The node's side of indexes with expressions or predicates: it tells workers what to compute, and answers them.
+
+A worker asks about the rows that it cannot evaluate (`sql.bulk.evaluation`). So the functions of users run in the
+session, and errors are raised there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from shardforge.ids import Bounds, Timestamp
+from shardforge.scheduler.yielding import yield_now
+from shardforge.sql.bind import tree
+from shardforge.sql.bulk.formulas import Indexed, answer_codec, formula_of, widener
+from shardforge.sql.bulk.messages import CopyRequest, Progress, ShardCopy, settings_of
+from shardforge.sql.bulk.workers import Work
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.execute.dml.rowwriter import stored_positions
+
+ROWS_A_TURN: Final = 100
+"""The rows of one batch, which takes some milliseconds without yielding."""
+
+
+class Questions:
+    """Some indexes of a table that workers write."""
+
+    def __init__(self, ddl: Ddl, table: Table, numbers: tuple[int, ...]) -> None:
+        """`numbers`: the key numbers of the indexes; none: all, the rows included."""
+        self._numbers = numbers
+        self._ddl = ddl
+        self._table = table
+        self._computed: dict[int, tuple[Index, Indexed]] = {}
+        for index in table.indexes:
+            if numbers and index.number not in numbers:
+                continue
+            texts = [part.expression for part in index.columns if part.expression is not None]
+            predicate = None if index.predicate is None else expressions.bind(ddl, table, index.predicate)
+            if texts or predicate is not None:
+                values = [expressions.bind(ddl, table, text) for text in texts]
+                self._computed[index.number] = index, Indexed(predicate, values)
+        self._formulas = {number: formula_of(table, computed) for number, (_, computed) in self._computed.items()}
+
+    async def begin(
+        self, work: Work, copies: tuple[ShardCopy, ...], old: Table, spans: Sequence[Bounds], timestamp: Timestamp
+    ) -> None:
+        """Tell a worker to make the entries of the rows that `old` has in some spans."""
+        context = self._ddl.ctx.execution.eval
+        settings = settings_of(context.settings, context.statement_us)
+        table, numbers, folder = self._table, self._numbers, str(work.folder)
+        await work.begin(
+            CopyRequest(
+                copies, old, table, numbers, tuple(spans), timestamp, folder, work.plain, self._formulas, settings
+            )
+        )
+
+    async def gather(self, work: Work) -> Progress:
+        """Let a worker go on, and answer what it asks meanwhile. Raises what the expressions raise."""
+        found: Progress = await work.call("gather", kind=Progress)
+        while found.asked is not None:
+            found = await work.call("gather", await self._answers(*found.asked), kind=Progress)
+        return found
+
+    async def _answers(self, number: int, rows: Sequence[bytes]) -> list[bytes]:
+        table, (index, computed) = self._table, self._computed[number]
+        layout = {tree.ColumnId(attnum): offset for attnum, offset in stored_positions(table).items()}
+        evaluate = computed.compiled(layout, self._ddl.ctx.execution)
+        widened, encode = widener(table, self._formulas[number].columns), answer_codec(index).encode
+        answers: list[bytes] = []
+        for start in range(0, len(rows), ROWS_A_TURN):
+            with self._ddl.ctx.as_owner(table):
+                answers += map(encode, evaluate([widened(row) for row in rows[start : start + ROWS_A_TURN]]))
+            await yield_now()
+        return answers

@@ -1,0 +1,215 @@
+"""Workers build every kind of index and test constraints, with the entries and the errors of the way by rows."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from shardforge.errors import DatabaseError
+from shardforge.sql.bulk import jobs, stored
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.ddl.backfill import by_rows, by_workers, checks, questions
+from shardforge.sql.session.session import Session
+from tests.inprocess import failure, run, run_script, running_node, session_of
+
+ROWS = 120
+SCHEMA = """
+CREATE EXTENSION pg_trgm;
+CREATE TYPE mood AS ENUM ('sad', 'glad');
+CREATE DOMAIN amount AS numeric;
+CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT 2 * $1); END';
+CREATE TABLE parent (id bigint PRIMARY KEY, name varchar UNIQUE, n numeric UNIQUE, UNIQUE (name, id));
+INSERT INTO parent SELECT n, 'Name ' || n, n FROM generate_series(0, 59) n;
+CREATE TABLE t (id int PRIMARY KEY, a int, name text, price amount, doc jsonb, at timestamptz, m mood, tags text[]);
+INSERT INTO t SELECT n, nullif(n % 50, 7), 'Name ' || n % 50, n / 4.0, jsonb_build_object('k', n % 9, 'c', 'v' || n),
+    timestamptz '2020-01-01' + n * interval '1 day', (ARRAY['sad', 'glad'])[n % 2 + 1]::mood, ARRAY['x' || n % 3]
+FROM generate_series(1, {rows}) n;
+UPDATE t SET doc = NULL, tags = NULL WHERE id % 11 = 0;
+DELETE FROM t WHERE id % 13 = 0;
+ALTER TABLE t ADD late int DEFAULT 5;
+"""
+
+
+class Counts:
+    """What the node and the workers have done."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.rows = self.files = 0
+        """Rows that the node has decoded, and files that workers have written."""
+        scan, widener, write = by_rows.scan_rows, checks.widener, jobs.Copying.write
+
+        async def scanned(*arguments: Any) -> AsyncIterator[Any]:
+            async for chunk in scan(*arguments):
+                self.rows += len(chunk)
+                yield chunk
+
+        def widening(*arguments: Any) -> Any:
+            widened = widener(*arguments)
+
+            def counted(row: bytes) -> Any:
+                self.rows += 1
+                return widened(row)
+
+            return counted
+
+        def written(*arguments: Any) -> Any:
+            made = write(*arguments)
+            self.files += len(made)
+            return made
+
+        monkeypatch.setattr(by_rows, "scan_rows", scanned)
+        monkeypatch.setattr(checks, "widener", widening)
+        monkeypatch.setattr(questions, "widener", widening)
+        monkeypatch.setattr(jobs.Copying, "write", written)
+        monkeypatch.setattr(jobs, "RUN_BYTES", 3000)
+        monkeypatch.setattr(stored, "BLOCK_ROWS", 40)
+        monkeypatch.setattr(stored, "PORTION_ROWS", 15)
+        monkeypatch.setattr(checks, "TARGET_ROWS_MIN", 1)
+
+
+@asynccontextmanager
+async def filled(rows: int = ROWS) -> AsyncIterator[Session]:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(session, SCHEMA.format(rows=rows))
+        yield session
+
+
+def use_workers(monkeypatch: pytest.MonkeyPatch, wanted: bool) -> None:
+    monkeypatch.setattr(by_workers, "ROWS_MIN", 1 if wanted else 1 << 30)
+
+
+async def entries(session: Session) -> list[tuple[bytes, bytes]]:
+    """Those of the newest index of `t`, without the index's number."""
+    [(oid,)] = await run(session, "SELECT 't'::regclass::oid")
+    store, table = session.instance.catalog, session.catalog.table_by_id(oid)
+    space, reading = IndexSpace(table, table.indexes[-1]), store.coordinator.begin(by_workers.Isolation.READ_COMMITTED)
+    place = space.columns_at()
+    found = [
+        (key[: place - 4] + key[place:], row) async for chunk in reading.scan_spans(space.whole()) for key, row in chunk
+    ]
+    await reading.rollback()
+    return sorted(found)
+
+
+INDEXES = {
+    "INDEX {} ON t (lower(name) DESC, a, (price * 2))": False,
+    "UNIQUE INDEX {} ON t ((doc ->> 'c'), (at AT TIME ZONE 'UTC'))": False,
+    "INDEX {} ON t ((100 / a)) WHERE a <> 0 AND doc @> '{{\"k\": 2}}'": False,
+    "INDEX {} ON t (a) WHERE late > 5": False,
+    "INDEX {} ON t (name COLLATE loose, (a > 5), (ARRAY[a]), (md5(name)::uuid))": False,
+    "INDEX {} ON t USING gin (to_tsvector('english', name), tags) WHERE m = 'glad'": False,
+    "INDEX {} ON t USING gin (lower(name) gin_trgm_ops, doc)": False,
+    "INDEX {} ON t (twice(a)) WHERE twice(late) > a": True,
+}
+"""Whether the node has to evaluate each."""
+
+
+async def test_workers_make_the_entries_that_rows_get(monkeypatch: pytest.MonkeyPatch) -> None:
+    counts = Counts(monkeypatch)
+    async with filled() as session:
+        for text, needs_session in INDEXES.items():
+            use_workers(monkeypatch, False)
+            await run(session, "CREATE " + text.format(""))
+            wanted = await entries(session)
+            use_workers(monkeypatch, True)
+            for how in ("",) if needs_session else ("", "CONCURRENTLY"):
+                counts.rows = counts.files = 0
+                await run(session, "CREATE " + text.format(how))
+                assert await entries(session) == wanted, text
+                assert (counts.rows > 0, counts.files > 0) == (needs_session, bool(wanted)), text
+        counts.files = 0
+        await run(session, "ALTER TABLE t ALTER id TYPE bigint")
+        assert counts.files
+        assert len(await entries(session)) == len(wanted)
+
+
+KEPT = [
+    "ALTER TABLE t ADD CHECK (price >= 0 AND a < 50)",
+    "ALTER TABLE t ADD CHECK (at < now() + interval '100 years' AND at > '2019-01-01'::date)",
+    "ALTER TABLE t ADD CHECK (true)",
+    "ALTER TABLE t ALTER name SET NOT NULL",
+    "ALTER TABLE t ALTER late SET NOT NULL",
+    "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent",
+    "ALTER TABLE t ADD FOREIGN KEY (name) REFERENCES parent (name)",
+    "ALTER TABLE t ADD FOREIGN KEY (a, name) REFERENCES parent (id, name)",
+    "ALTER TABLE t ADD CONSTRAINT k FOREIGN KEY (late) REFERENCES t NOT VALID; ALTER TABLE t VALIDATE CONSTRAINT k",
+    "ALTER TABLE t ADD UNIQUE (price) DEFERRABLE",
+    "ALTER DOMAIN amount ADD CHECK (VALUE > 0)",
+    "CREATE TABLE p (LIKE t) PARTITION BY RANGE (id); ALTER TABLE p ATTACH PARTITION t FOR VALUES FROM (0) TO (9999)",
+]
+
+
+@pytest.mark.parametrize("rows", [ROWS, 5 * ROWS])
+async def test_the_node_reads_one_batch_of_rows_for_a_constraint(monkeypatch: pytest.MonkeyPatch, rows: int) -> None:
+    counts = Counts(monkeypatch)
+    monkeypatch.setattr(by_rows, "ROWS_A_TURN", 10)
+    use_workers(monkeypatch, True)
+    async with filled(rows) as session:
+        for text in KEPT:
+            counts.rows = 0
+            await run_script(session, text)
+            assert counts.rows <= 10, text
+
+
+BROKEN = [
+    "ALTER TABLE t ADD CHECK (id <> 100)",
+    "ALTER TABLE t ADD CHECK (1 / (id - 100) < 5)",
+    "ALTER TABLE t ADD CHECK (twice(id) <> 200)",
+    "ALTER TABLE t ADD CHECK (m::text || id <> 'sad100')",
+    "ALTER TABLE t ADD CHECK (id::text <> current_setting('extra_float_digits') || '00')",
+    "ALTER TABLE t ALTER doc SET NOT NULL",
+    "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent",
+    "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent (n)",
+    "ALTER TABLE t ADD FOREIGN KEY (late, name) REFERENCES parent (id, name)",
+    "ALTER TABLE t ADD FOREIGN KEY (name) REFERENCES parent (name)",
+    "ALTER TABLE t ADD UNIQUE (name) DEFERRABLE",
+    "ALTER DOMAIN amount ADD CHECK (VALUE <> 25)",
+    "ALTER TABLE p ATTACH PARTITION t FOR VALUES FROM (0) TO (120)",
+    "ALTER TABLE p ATTACH PARTITION t DEFAULT",
+    "CREATE INDEX ON t ((1 / (id - 100)))",
+    "CREATE UNIQUE INDEX ON t (lower(name)) WHERE id IN (1, 101)",
+]
+
+
+@pytest.mark.parametrize("reads_a_seek", [0, 50])
+async def test_errors_are_those_of_the_way_by_rows(monkeypatch: pytest.MonkeyPatch, reads_a_seek: int) -> None:
+    def told(error: DatabaseError) -> Any:
+        return error.sqlstate, error.message, error.detail
+
+    Counts(monkeypatch)
+    monkeypatch.setattr(by_rows, "ROWS_A_TURN", 1)
+    monkeypatch.setattr(stored, "READS_A_SEEK", reads_a_seek)
+    async with filled() as session:
+        await run_script(
+            session,
+            """DELETE FROM parent WHERE id = 49;
+            CREATE TABLE p (LIKE t) PARTITION BY RANGE (id);
+            CREATE TABLE last PARTITION OF p FOR VALUES FROM (120) TO (121)""",
+        )
+        for text in BROKEN:
+            use_workers(monkeypatch, False)
+            wanted = told(await failure(session, text))
+            use_workers(monkeypatch, True)
+            assert told(await failure(session, text)) == wanted, text
+        await run(session, "DELETE FROM t WHERE a = 49")
+        error = await failure(
+            session, "ALTER TABLE t ADD FOREIGN KEY (a, name) REFERENCES parent (id, name) MATCH FULL"
+        )
+        assert error.detail == "MATCH FULL does not allow mixing of null and nonnull key values."
+
+
+async def test_a_transaction_s_own_writes_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    Counts(monkeypatch)
+    monkeypatch.setattr(by_rows, "ROWS_A_TURN", 1)
+    use_workers(monkeypatch, True)
+    async with filled() as session:
+        for change in ("DELETE FROM parent WHERE id = 49", "UPDATE t SET a = 99 WHERE id = 110"):
+            await run(session, "BEGIN")
+            await run(session, change)
+            assert (await failure(session, "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent")).sqlstate == "23503"
+            await run(session, "ROLLBACK")
