@@ -12,7 +12,7 @@ import struct
 import threading
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 
 from sortedcontainers import SortedDict
@@ -20,6 +20,7 @@ from sortedcontainers import SortedDict
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Pair, Write
+from shardforge.storage.mvcc import NOTES
 from shardforge.storage.sst.writer import read_pairs
 
 _SCAN_CHUNK = 256
@@ -378,13 +379,15 @@ class MemoryEngine:
         yield check
 
     def approximate_size(self) -> int:
-        """Bytes of keys and values, estimated from a sample."""
+        """Bytes of keys and values, estimated from a sample. The notes of changes would outweigh a small shard."""
         with self.lock:
-            sample = list(islice(self.pairs.items(), 1000))
+            pairs = self.pairs
+            low, high = map(pairs.bisect_left, NOTES)
+            sample = [(key, pairs[key]) for key in islice(chain(pairs.islice(0, low), pairs.islice(high)), 1000)]
             if not sample:
                 return 0
             average = sum(len(key) + len(value) for key, value in sample) / len(sample)
-            return int(average * len(self.pairs))
+            return int(average * (len(pairs) - (high - low)))
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
         """None: memory has no files to weigh."""

@@ -12,6 +12,7 @@
     d                             the shard's span and epoch, once they are not those that it was made with
     l                             the ledger: missed reclaims, what was collected, the roster of processes
     m                             the membership of the shard's group
+    n ...                         this replica's notes of changed keys (`change_notes`)
 
 The suffix is the complement of `timestamp << 1 | is_tombstone`, so that a row's bytes need no flag of
 their own. Values of intents, records and the applied state are the caller's bytes. Readers are functions
@@ -43,6 +44,8 @@ LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
 FRAGMENTS: Final = (b"p", b"q")
 """The engine's span that holds all fragments of large values."""
+NOTES: Final = (b"n", b"o")
+"""The engine's span that holds the notes of changed keys."""
 _TOP: Final = (1 << 64) - 1
 _AFTER_OLDEST: Final = b"\xff" * 9
 _NEWEST: Final = bytes(8)
@@ -411,6 +414,12 @@ def history_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 def key_of(engine_key: bytes) -> bytes:
     """The user key of a version's pair."""
     return engine_key[1:-8]
+
+
+def time_of(engine_key: bytes, value: bytes) -> int:
+    """The timestamp of a version, or of a remembered deletion."""
+    found: int = _unpack_u64(value)[0] if engine_key[:1] == b"t" else (_TOP - _unpack_u64(engine_key[-8:])[0]) >> 1
+    return found
 
 
 def seen_by(engine_key: bytes, timestamp: int) -> bool:

@@ -148,6 +148,7 @@ class Host:
             self.turns,
             self.sleep,
             self.surroundings,
+            self.gate,
         )
         network.on_lost(self._on_lost)
         States(network, self.find, self.snapshots)

@@ -123,6 +123,7 @@ class Leaders:
             messages.UndoPrewrite.answered_by(bulk_loads.undo_prewrite),
             messages.Order.answered_by(bulk_loads.order),
             messages.ReadPortion.answered_by(stored.read_portion),
+            messages.ReadChangedPortion.answered_by(stored.read_changed_portion),
             messages.Measure.answered_by(stored.measure),
         )
         self.host.listen(self._on_change)

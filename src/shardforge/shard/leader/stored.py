@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import run_preemptible, yield_point
-from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadPortion
+from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadChangedPortion, ReadPortion
 from shardforge.shard.leader.leader import Leader
 from shardforge.storage import mvcc
+from shardforge.storage.change_notes import pairs_within
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, amount_of
+
+_RESERVED_US: Final = 60_000_000
+"""No stored version is this far ahead of the oracle. A load reserves a timestamp some seconds ahead."""
 
 
 def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
@@ -27,6 +33,21 @@ async def read_portion(leader: Leader, call: ReadPortion) -> Portion:
     pairs, more = await run_preemptible(mvcc.portion, leader.engine.scan(call.start, call.end), call.count_max)
     leader.check()
     return Portion(pairs, more)
+
+
+async def read_changed_portion(leader: Leader, call: ReadChangedPortion) -> Portion:
+    """Read those keys that the shard's notes name. Where the notes do not go back far enough, that is all keys."""
+    notes, engine = leader.machine.notes, leader.engine
+    if notes.lacks_floor():  # an earlier release has written the data
+        notes.bound(await leader.oracle.next() + _RESERVED_US)
+
+    def read() -> Portion:
+        spans = notes.changed_spans(call.after, (call.until, leader.machine.descriptor.epoch))
+        return Portion(*mvcc.portion(pairs_within(engine, spans, call.start, call.end), call.count_max))
+
+    found = await run_preemptible(read)
+    leader.check()
+    return found
 
 
 async def measure(leader: Leader, call: Measure) -> Measured:

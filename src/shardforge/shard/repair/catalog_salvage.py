@@ -20,7 +20,7 @@ from shardforge.shard.state.command import Applied, applied_of, encode_applied
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.ledger import Ledger, put_ledger
-from shardforge.storage import mvcc
+from shardforge.storage import change_notes, mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.files import OsFiles
@@ -103,6 +103,7 @@ def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: S
     last = log.last_index
     engine.write(
         [
+            change_notes.give_up(),
             put_description(shard),
             mvcc.put_membership(encode_membership(ConfState(voters=(node,)))),
             mvcc.put_gc_threshold(wall_us),

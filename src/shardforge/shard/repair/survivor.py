@@ -27,7 +27,7 @@ from shardforge.shard.state.command import (
     decode,
     encode,
 )
-from shardforge.storage import mvcc
+from shardforge.storage import change_notes, mvcc
 from shardforge.storage.engine import Engine
 
 LOOKED_AT: Final = 10_000
@@ -97,5 +97,5 @@ def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Comm
     if then:
         log.append([(log.last_index + 1, hard.term + 1, NORMAL + encode(then))])
     log.sync()
-    engine.write([mvcc.put_membership(encode_membership(ConfState(voters=(node,))))])
+    engine.write([mvcc.put_membership(encode_membership(ConfState(voters=(node,)))), change_notes.give_up()])
     engine.flush()

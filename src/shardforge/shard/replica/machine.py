@@ -29,11 +29,13 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.ledger import ledger_of
 from shardforge.shard.state.weights import are_ordinary, assembles
 from shardforge.storage import mvcc
+from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
+from shardforge.versions import ClusterVersion
 
 STEP_BYTES = 4 << 20
 """This many bytes are written to the engine at once."""
@@ -96,6 +98,8 @@ class StateMachine:
         self.pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
         self.engine, self.log = opened
+        self.notes = ChangeNotes(self.engine)
+        self._gate = context.gate
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
         """Whether the shard refuses writes, because it is about to be merged into its neighbour."""
@@ -168,7 +172,7 @@ class StateMachine:
     def carry_out(self, application: Application, index: int, commands: Iterable[Command]) -> list[Outcome]:
         """Apply the commands of the entry at `index` in one batch, and return their outcomes."""
         outcomes = self._compute(application, index, commands)
-        writes = application.finish(index)
+        writes = self._batch(application, index)
         self._announce(application, index, writes)
         self.engine.write(writes)
         self._written(application, index)
@@ -182,7 +186,7 @@ class StateMachine:
             outcomes = await run_preemptible(self._compute, application, index, commands)
         else:
             outcomes = self._compute(application, index, commands)
-        writes = application.finish(index)
+        writes = self._batch(application, index)
         self._announce(application, index, writes)
         if application.has_pieces or _is_large(writes):  # a piece is synced
             steps = self.engine.write_in_steps(writes)
@@ -230,7 +234,7 @@ class StateMachine:
             application.begin_entry(entries[place].term)
             outcomes += [application.apply(command) for command in commands]
         last = entries[-1].index
-        writes = application.finish(last)
+        writes = self._batch(application, last)
         if _is_large(writes):
             return None
         self._announce(application, last, writes)
@@ -252,6 +256,14 @@ class StateMachine:
             self.engine.write_ahead(fragment.target, fragment.number, fragment.data)
         return outcomes
 
+    def _batch(self, application: Application, index: int) -> list[Write]:
+        """Return the finished batch, with the note of its changed keys."""
+        writes = application.finish(index)
+        may_begin = self._gate.allows(ClusterVersion.V0_5)
+        for write in self.notes.writes(application.versions, application.stretches, may_begin):
+            writes.insert(1, write)  # before any large value, as `finish` explains
+        return writes
+
     def _announce(self, application: Application, index: int, writes: Sequence[Write]) -> None:
         """Tell the watcher of a batch before the engine takes it. So no mirror can get what it has not heard of."""
         if self.watcher is None:
@@ -270,6 +282,7 @@ class StateMachine:
         """Bring the memory up to date with a batch that the engine has just taken."""
         if self.watcher is not None:
             self.watcher.written(index)
+        self.notes.written()
         self.state = application.state(index)
         self.sealed = application.sealed
         if application.promised:
@@ -325,11 +338,17 @@ class StateMachine:
         """Return the next piece of a pinned state for the node that pulls it, and whether it is the last piece."""
         return await self.pins.piece(pin, after, node, self._clock.monotonic_ns() / 1e9)
 
+    def exchange(self, other: Engine) -> None:
+        """Go on with the contents of another engine, which gets the present ones. Readers notice nothing."""
+        self.engine.exchange(other)
+        self.notes = ChangeNotes(self.engine)
+
     def forget_engine(self) -> None:
         """Drop what was cached of an engine that has been replaced, and read the new engine's horizons."""
         self._end_watch()
         self.cache.clear()
         self.gaps.clear()
+        self.notes = ChangeNotes(self.engine)
         self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
         self.collected = self.ledger.collected
 

@@ -208,7 +208,7 @@ class Repair:
             if not taken.done():
                 taken.set_exception(error)
             return
-        machine.engine.exchange(staged)
+        machine.exchange(staged)
         self._finish(damage)
         settle(taken, staged)
 
@@ -243,7 +243,7 @@ class Repair:
             raise damage from None
         finally:
             self._leaps = False
-        machine.engine.exchange(staged)
+        machine.exchange(staged)
         self._skip(entries)
         self._finish(damage)
         await blocking.run(staged.close)
@@ -300,7 +300,7 @@ class Repair:
         except BaseException:
             await blocking.run(fresh.close)
             raise
-        machine.engine.exchange(fresh)
+        machine.exchange(fresh)
         await blocking.run(fresh.close)
         why = "a flush found no room" if machine.engine.damage is None else "a compaction met damage"
         _log.info("shard %d: %s; its engine was opened again", machine.id, why)

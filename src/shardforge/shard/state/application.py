@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.state.command import (
@@ -64,6 +64,7 @@ from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
 from shardforge.storage import mvcc
+from shardforge.storage.change_notes import Stretch
 from shardforge.storage.engine import Engine, Outline, Write
 
 _encoder = msgspec.msgpack.Encoder()
@@ -90,6 +91,20 @@ def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
     absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_KEPT:]
     span = shard.span.joined(command.span)
     return replace(shard, span=span, epoch=command.epoch, absorbed=absorbed)
+
+
+def _absorbed(command: Absorb) -> list[Stretch]:
+    """Where a part of another shard has versions, remembered deletions, or intents that will link files."""
+    found: list[Stretch] = []
+    for kind in (b"v", b"t"):
+        pairs = [pair for pair in command.pairs if pair[0].startswith(kind)]
+        if pairs:
+            keys = [mvcc.key_of(key) if kind == b"v" else key[1:] for key, _ in pairs]
+            found.append((max([mvcc.time_of(key, value) for key, value in pairs]), min(keys), max(keys)))
+    for key, value in command.pairs:
+        if key.startswith(b"i") and (intent := decode_intent(value)).pieces:
+            found.append((intent.timestamp, key[1:], command.span.end))
+    return found
 
 
 class Application:
@@ -133,6 +148,8 @@ class Application:
         """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
         self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
+        self.stretches: list[Stretch] = []
+        """The versions that this entry brings besides `versions`: in files, or from another shard."""
         self.is_bulk = False
         """Whether `versions` belong to a large commit, whose keys would push the hot ones out of the cache."""
         self.ahead: list[Fragment] = []
@@ -226,6 +243,7 @@ class Application:
         intent = Intent(command.txn, command.timestamp, command.floor, command.anchor, None, command.pieces)
         data = self._intents[command.first] = encode_intent(intent)
         self.batch.append(mvcc.put_intent(command.first, data))
+        self.stretches.append((command.timestamp, command.first, command.last))  # `Link` does not know the last key
         return Outcome.APPLIED
 
     def _resolve(self, command: Resolve | Link) -> Outcome:
@@ -348,6 +366,7 @@ class Application:
             self.batch = [write for write in self.batch if not any(low <= write[0] < high for low, high in spans)]
             self.cleared += spans
         self.batch += command.pairs
+        self.stretches += _absorbed(command)
         return Outcome.APPLIED
 
     def _merge(self, command: Merge) -> Outcome:
@@ -378,6 +397,9 @@ class Application:
         if not mvcc.has_piece(Outline(self._reader), command.first, command.pieces - 1):
             return Outcome.REFUSED
         self.files.append(command)
+        # The file is linked by now, and all its versions have one timestamp.
+        newest = mvcc.newest_entry(Outline(self._reader), command.first)[0]
+        self.stretches.append((newest or INFINITY, command.first, command.last))
         self.batch += [mvcc.put_piece(command.first, number, None) for number in range(command.pieces)]
         return Outcome.APPLIED
 

@@ -4,7 +4,8 @@
 
 After the second step nothing hides what T sees: no pending commit, no intent. So a page is a plain walk over stored
 versions, wherever the shard is led, and whichever node is asked. Reading is refused when no protected timestamp covers
-it (`txn/feeds/protected_timestamps.py`).
+it (`txn/feeds/protected_timestamps.py`). A page of changes walks only over the keys that each shard has noted as changed
+(`storage/change_notes.py`).
 """
 
 from __future__ import annotations
@@ -15,13 +16,14 @@ from typing import Final, NamedTuple
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.messages import Close, Describe, MovedError, Portion, ReadPortion
+from shardforge.shard.calls.messages import Close, Describe, MovedError, Portion, ReadChangedPortion, ReadPortion
 from shardforge.shard.client.client import Shard
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps, keeps
+from shardforge.versions import ClusterVersion
 
 PAIRS_A_TURN: Final = 1000
 """About a millisecond of the event loop."""
@@ -77,7 +79,7 @@ class History:
         size = looked_at = 0
         while place.key < KEY_SPACE_END and size < bytes_max and looked_at < LOOK_BYTES:
             try:
-                pairs, behind, deleted = await self._portion(place, with_deletions=after > 0)
+                pairs, behind, deleted = await self._portion(place, wanted)
             except MovedError:
                 continue
             chosen = [] if after == since else mvcc.newest_pairs(pairs, after, since, place.dealt_with(since))
@@ -91,6 +93,16 @@ class History:
             size += read if len(chosen) == len(pairs) else _size(chosen)
             place = behind
             await yield_now()
+        return await self.checked(wanted, found, place)
+
+    async def is_applied(self, until: Timestamp) -> bool:
+        """Wait until the leaders have every commit up to a timestamp. Return False for one that lies in the future."""
+        await self._apply(until)
+        return until <= self._applied
+
+    async def checked(self, wanted: Wanted, found: list[Pair], place: Place) -> Page:
+        """The page of pairs that were read up to a place. Raises: QueryError 55000 when some may have been gone."""
+        after, since, _ = wanted
         protected = await self._protected.rows()  # afterwards, since another process may remove one at any time
         if not keeps(protected, since, versions=True) or (after and not keeps(protected, after, versions=False)):
             raise QueryError("the versions of that time are not kept any more", "55000")
@@ -111,21 +123,27 @@ class History:
                 before += size * (0.5 if here is None else here.share_before(place.engine_key))
         return before / (total or 1)
 
-    async def _portion(self, place: Place, *, with_deletions: bool) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
+    async def _portion(self, place: Place, wanted: Wanted) -> tuple[Sequence[Pair], Place, Sequence[Pair]]:
         """Stored versions from a place on, the place behind them, and what is remembered of deletions between."""
         shard = self._coordinator.router.shard_of(place.key)
         end = shard.descriptor.span.end
-        found: Portion = await shard.ask(ReadPortion(place.engine_key, Place(end).engine_key, PAIRS_A_TURN))
+        found: Portion = await shard.ask(self._call(place.engine_key, Place(end).engine_key, wanted))
         pairs = found.pairs
         behind = Place(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else Place(end)
         deleted: list[Pair] = []
         low, high = mvcc.deletions_span(place.key, behind.key)
-        while with_deletions and low < high:
-            found = await shard.ask(ReadPortion(low, high, PAIRS_A_TURN))
+        while wanted.after and low < high:
+            found = await shard.ask(self._call(low, high, wanted))
             deleted += found.pairs
             low = deleted[-1][0] + b"\x00" if found.more else high
             await yield_now()
         return pairs, behind, deleted
+
+    def _call(self, start: bytes, end: bytes, wanted: Wanted) -> ReadPortion | ReadChangedPortion:
+        after = min(wanted.after, wanted.since)
+        if after and self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
+            return ReadChangedPortion(start, end, PAIRS_A_TURN, after, min(wanted.until, self._applied))
+        return ReadPortion(start, end, PAIRS_A_TURN)
 
     async def _apply(self, until: Timestamp) -> None:
         """Return when every commit at or below a timestamp is in the engines of all present and future leaders."""

@@ -1,0 +1,290 @@
+"""Notes that say which keys of an engine have got versions, and up to which timestamp. Backups read only those keys.
+
+    n               the head: the floor, and the newest timestamp of each page
+    n 0 <slot:2>    the note of one batch: its newest timestamp, its keys, and the spans of its files
+    n 1 <slot:2>    a page: the notes of some hundred batches
+
+A note is written in the batch that it describes, so a crash, a compaction, a split and a copy of the engine keep both
+or neither. Slots are used in a circle, so nothing is ever removed and the notes take about 2 MB at most. A page that
+is overwritten raises the *floor*. Each replica writes its own notes, and they may differ.
+
+Invariant: every version that is later than the floor is named by a note that is at least as late. That holds for
+remembered deletions too. A note may name more than has changed. An engine without a head has no known floor.
+PURE.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from itertools import islice
+from typing import Final, TypeAlias
+
+import msgspec
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.ids import INFINITY, Bounds, Timestamp
+from shardforge.scheduler.yielding import yield_point
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, Pair, Reader, Write
+
+NOTES_MAX: Final = 512
+PAGE_BYTES: Final = 32 << 10
+"""Notes become a page when they reach this size, or `NOTES_MAX`."""
+PAGES_MAX: Final = 64
+KEYS_MAX: Final = 2048
+"""The keys of a larger batch are noted by their common prefixes."""
+KEY_BYTES: Final = 96
+"""A longer key is noted by this prefix."""
+_PLACE_BYTES: Final = 9
+"""A prefix of this length still names a table's index."""
+_SURVEYED_MAX: Final = 4096
+"""Notes that begin in an engine with fewer pairs learn their floor from these pairs."""
+
+_HEAD: Final = mvcc.NOTES[0]
+_NOTE: Final = _HEAD + b"\x00"
+_PAGE: Final = _HEAD + b"\x01"
+_EVERYTHING: Final[list[Bounds]] = [(b"", b"\xff")]
+
+Version: TypeAlias = tuple[bytes, Timestamp, bytes | None]
+Stretch: TypeAlias = tuple[int, bytes, bytes]
+"""The newest timestamp, the first key and the last key of versions that have come together, as a file's do."""
+_Note: TypeAlias = tuple[int, list[bytes], list[Bounds]]
+_Head: TypeAlias = tuple[int, int, list[int]]
+"""The floor, the number of pages that were ever written, and the newest timestamp in each slot."""
+
+_slot: Final = struct.Struct(">H").pack
+_page_start: Final = struct.Struct(">BH").pack
+_ARRAY: Final = 0xDC
+"""MessagePack's mark of a list, whose length follows in two bytes."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_note: Final = msgspec.msgpack.Decoder(_Note).decode
+_decode_page: Final = msgspec.msgpack.Decoder(list[_Note]).decode
+_decode_head: Final = msgspec.msgpack.Decoder(_Head).decode
+_NOTE_KEYS: Final = [_NOTE + _slot(number) for number in range(NOTES_MAX)]
+
+
+class ChangeNotes:
+    """The notes of one engine. Whoever gives the engine another state needs a new object."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._loaded = False
+        self._head: _Head | None = None
+        self._notes: list[bytes] = []
+        """The notes that no page has yet."""
+        self._size = 0
+        self._notes_newest = 0
+        self._demanded = False
+        self._bound = 0
+        """A floor in place of an unknown one, until a batch has stored it."""
+        self._coming = b""
+        self._coming_newest = 0
+        self._coming_head: _Head | None = None
+        self._coming_page = False
+        """These four say what the batch under way does to the notes."""
+        self._found: tuple[tuple[int, ...], list[Bounds]] = ((), [])
+
+    # ---- writing ---------------------------------------------------------------------------------
+
+    def writes(self, versions: Sequence[Version], stretches: Sequence[Stretch], may_begin: bool) -> list[Write]:
+        """Return the writes that belong into the batch of these versions. Call `written` if the engine takes them.
+
+        `may_begin`: no release that lacks notes can get this engine any more. Such a release would leave them behind.
+        """
+        self._coming, self._coming_head, self._coming_page = b"", None, False
+        if not versions and not stretches and not self._bound:
+            return []
+        if not self._loaded:
+            self._load()
+        head = self._head
+        if head is None:
+            if not may_begin and not self._demanded:
+                return []
+            head = self._coming_head = (_surveyed_floor(self._engine), 0, [])
+        if self._bound:
+            head = self._coming_head = (min(head[0], self._bound), head[1], head[2])
+        writes: list[Write] = []
+        if versions or stretches:
+            note = self._note(versions, stretches)
+            if len(self._notes) >= NOTES_MAX or self._size + len(note) > PAGE_BYTES:
+                page = b"".join([_page_start(_ARRAY, len(self._notes) + 1), *self._notes, note])
+                writes.append((_PAGE + _slot(head[1] % PAGES_MAX), page))
+                self._coming_head = _with_page(head, max(self._notes_newest, self._coming_newest))
+                self._coming_page = True
+            else:
+                writes.append((_NOTE_KEYS[len(self._notes)], note))
+                self._coming = note
+        if self._coming_head is not None:
+            writes.append((_HEAD, _encode(self._coming_head)))
+        return writes
+
+    def _note(self, versions: Sequence[Version], stretches: Sequence[Stretch]) -> bytes:
+        newest = 0
+        keys: list[bytes] = []
+        for key, timestamp, _ in versions:
+            newest = max(newest, timestamp)
+            keys.append(key if len(key) <= KEY_BYTES else key[:KEY_BYTES])
+        spans: list[Bounds] = []
+        for latest, first, last in stretches:
+            newest = max(newest, latest)
+            spans.append((first[:KEY_BYTES], _behind(last[:KEY_BYTES])))
+        self._coming_newest = newest
+        return _encode((newest, _prefixes(keys) if len(keys) > KEYS_MAX else keys, spans))
+
+    def written(self) -> None:
+        """The engine has taken the last result of `writes`."""
+        if self._coming_head is not None:
+            self._head = self._coming_head
+            if self._head[0] <= self._bound:
+                self._bound = 0
+        if self._coming_page:
+            self._notes, self._size, self._notes_newest = [], 0, 0
+        elif self._coming:
+            self._add(self._coming, self._coming_newest)
+
+    def _add(self, note: bytes, newest: int) -> None:
+        self._notes.append(note)
+        self._size += len(note)
+        self._notes_newest = max(self._notes_newest, newest)
+
+    def _load(self) -> None:
+        """Read the head and the single notes. Some of those may be in a page already, and are then kept twice."""
+        try:
+            head = self._engine.get(_HEAD)
+            notes = [] if head is None else list(self._engine.scan(_NOTE, _PAGE))
+        except DamageError:  # writes go on beside damage, and the notes begin anew
+            head, notes, self._demanded = None, [], True
+        self._head = None if head is None else _decode_head(head)
+        for _, note in notes:
+            self._add(note, _decode_note(note)[0])
+        self._loaded = True
+
+    # ---- reading ---------------------------------------------------------------------------------
+
+    def lacks_floor(self) -> bool:
+        """Return whether nothing is known about older versions. Every batch is noted from now on."""
+        if not self._loaded:
+            self._load()
+        self._demanded = True
+        return not self._bound and (self._head is None or self._head[0] == INFINITY)
+
+    def bound(self, timestamp: int) -> None:
+        """Learn that no version is later than `timestamp`, of those that were written before `lacks_floor`."""
+        self._bound = timestamp
+
+    def changed_spans(self, after: int, moment: tuple[int, ...]) -> list[Bounds]:
+        """Return spans of user keys, in order and apart, outside of which no version is later than `after`. It yields.
+
+        The answer is remembered for the next call with the same `moment`, which does not ask about later writes.
+        """
+        if self._found[0] == (after, *moment):
+            return self._found[1]
+        if not self._loaded:
+            self._load()
+        floor, _, pages = self._head or (INFINITY, 0, [])
+        bound = self._bound or INFINITY
+        if max(min(floor, bound), self._notes_newest, *pages) <= after:
+            return []
+        with closing(self._engine.snapshot()) as state:  # a thread may be writing a batch
+            found = _changed_spans(state, after, bound)
+        self._found = ((after, *moment), found)
+        return found
+
+
+def give_up() -> Write:
+    """The write that makes the notes begin anew, for an engine that may have lost some of them."""
+    return _HEAD, None
+
+
+def _with_page(head: _Head, newest: int) -> _Head:
+    """The head after one more page, which takes the place of the oldest one."""
+    floor, count, pages = head
+    if count < PAGES_MAX:
+        return floor, count + 1, [*pages, newest]
+    at = count % PAGES_MAX
+    return max(floor, pages[at]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
+
+
+def _behind(prefix: bytes) -> bytes:
+    return prefix_end(prefix) if prefix.strip(b"\xff") else _EVERYTHING[0][1]
+
+
+def _prefixes(keys: list[bytes]) -> list[bytes]:
+    """At most `KEYS_MAX` prefixes that cover the keys. Neighbours, such as those of a load, lose only a byte or two."""
+    cut = 1
+    while len(keys) > KEYS_MAX:
+        if cut > KEY_BYTES:
+            return [b""]
+        keys = list(dict.fromkeys([key[: max(_PLACE_BYTES, len(key) - cut)] for key in keys]))
+        cut *= 2
+    return keys
+
+
+def _surveyed_floor(engine: Engine) -> int:
+    """The newest timestamp of a small engine; INFINITY for a large one, and for one that may be about to link files."""
+    try:
+        versions = list(islice(engine.keys(b"v", b"w"), _SURVEYED_MAX))
+        deletions = list(islice(engine.scan(b"t", b"u"), _SURVEYED_MAX))
+        if len(versions) + len(deletions) >= _SURVEYED_MAX or engine.first_stub(b"i", b"j") is not None:
+            return INFINITY
+    except DamageError:
+        return INFINITY
+    return max([0, *[mvcc.time_of(key, b"") for key in versions], *[mvcc.time_of(*pair) for pair in deletions]])
+
+
+def _changed_spans(state: Reader, after: int, bound: int) -> list[Bounds]:
+    head = state.get(_HEAD)
+    floor, _, pages = (INFINITY, 0, []) if head is None else _decode_head(head)
+    if min(floor, bound) > after:
+        return _EVERYTHING
+    spans = _named([_decode_note(note) for _, note in state.scan(_NOTE, _PAGE)], after)
+    for at, newest in enumerate(pages):
+        if newest > after:
+            page = state.get(_PAGE + _slot(at))
+            if page is None:  # a salvaged engine may have lost a file
+                return _EVERYTHING
+            spans += _named(_decode_page(page), after)
+            yield_point()
+    spans.sort()  # it merges the sorted pages
+    joined: list[Bounds] = []
+    for place, (start, end) in enumerate(spans):
+        if not joined or joined[-1][1] < start:
+            joined.append((start, end))
+        elif joined[-1][1] < end:
+            joined[-1] = (joined[-1][0], end)
+        if not place % KEYS_MAX:
+            yield_point()
+    return joined
+
+
+def _named(notes: Sequence[_Note], after: int) -> list[Bounds]:
+    """The spans of the notes that are later than `after`, in order."""
+    later = [note for note in notes if note[0] > after]
+    keys = {key for _, some, _ in later for key in some}
+    return sorted([(key, _behind(key)) for key in keys] + [span for _, _, some in later for span in some])
+
+
+def pairs_within(engine: Engine, spans: Sequence[Bounds], start: bytes, end: bytes) -> Iterator[Pair]:
+    """Scan the engine's keys [start, end), which are of one kind, but only those of user keys in the spans."""
+    kind = start[:1]
+    while start < end:
+        at = bisect_right(spans, start[1:], key=_end_of)
+        if at == len(spans) or kind + spans[at][0] >= end:
+            return
+        low, high = max(start, kind + spans[at][0]), min(end, kind + spans[at][1])
+        start, is_empty = high, True
+        for pair in engine.scan(low, high):
+            is_empty = False
+            yield pair
+        if is_empty and start < end:  # few keys have remembered deletions, so one seek passes many spans
+            following = engine.first_stub(start, end)
+            start = end if following is None else following[0]
+        yield_point()
+
+
+def _end_of(span: Bounds) -> bytes:
+    return span[1]
