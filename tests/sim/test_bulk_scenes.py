@@ -214,7 +214,7 @@ async def test_every_node_tells_the_same_sizes(cluster: Cluster) -> None:
     assert await asking == first
 
 
-@pytest.mark.parametrize("kind", [ReadPortion, Commit])
+@pytest.mark.parametrize("kind", [ReadPortion, Commit, Piece, Ingest])
 @given_by(on_four_nodes)
 async def test_a_backup_and_a_restore_outlive_a_leader(cluster: Cluster, *, kind: type) -> None:
     await (await cluster.session(1)).run(FILL)

@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.backup.borrowing import hold_borrowed
+from shardforge.backup.by_workers import FileLanding, FilePages
 from shardforge.backup.cluster import (
     NO_TIMESTAMP,
     PAGE_BYTES,
@@ -116,6 +117,9 @@ class LocalCluster:
         self._coordinator = instance.store.coordinator
         self._history = instance.store.history
         self._protected = instance.store.protected_timestamps
+        assert instance.workers is not None, "a member has workers"
+        self._pages = FilePages(self._coordinator, self._history, instance.workers)
+        self._landing = FileLanding(self._coordinator, instance.workers)
         self._plans: dict[str, _Planned] = {}
         self._noted_ns: dict[str, int] = {}
 
@@ -162,6 +166,8 @@ class LocalCluster:
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
         """Return the page of the wanted row versions that begins at `cursor`."""
+        if (page := await self._pages.read(wanted, cursor)) is not None:
+            return page
         found = await self._history.page(wanted, cursor, PAGE_BYTES)
         pairs = found.pairs
         if not pairs:
@@ -202,13 +208,20 @@ class LocalCluster:
             self._noted_ns[name] = now
             await transact(self._coordinator, note)
         planned = await self._plan(name, await self._state(name))
+
+        async def check() -> None:
+            # A call that comes late must not write above what clients have committed since the restore's end.
+            if _unfinished(await self._state(name)).attempt != planned.attempt:
+                raise _no_restore()
+
+        if self._landing.takes(planned.attempt, len(data)):
+            await self._landing.write(planned.attempt, planned.plan, data, check)
+            return
         writes = sorted(planned.keys(_decoded(data)))
 
         async def store() -> None:
             async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:
-                # A call that comes late must not write above what clients have committed since the restore's end.
-                if _unfinished(await self._state(name)).attempt != planned.attempt:
-                    raise _no_restore()
+                await check()
                 await now.write(writes)
 
         if writes:
@@ -343,7 +356,8 @@ class LocalCluster:
         return known
 
     def _forget(self, name: str) -> None:
-        self._plans.pop(name, None)
+        if (planned := self._plans.pop(name, None)) is not None:
+            self._landing.forget(planned.attempt)
         self._noted_ns.pop(name, None)
 
 

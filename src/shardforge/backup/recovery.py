@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import deque
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 from typing import Final, NamedTuple
@@ -21,20 +22,26 @@ from shardforge.backup.cluster import Cluster
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.patience import patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
-from shardforge.backup.state import State
+from shardforge.backup.state import Rows, State
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 
 PAGE_ROWS: Final = 2000
-"""A few milliseconds of the node that takes them."""
-PAGE_BYTES: Final = 1 << 20
-UNDER_WAY: Final = 6
+PART_BYTES: Final = 1 << 20
+"""Rows are encoded in parts within these two limits. The first page is one part."""
+PAGE_BYTES: Final = 8 << 20
+"""Pages double up to this size, because each one becomes a file."""
+UNDER_WAY: Final = 3
 """This many pages are on their way to the cluster."""
 
 _OUTDATED: Final = ("42704", "3D000", "0A000")
 """The errors of `borrowing`."""
 
 EVERYTHING: Final = Selection()
+
+_LONG_LIST: Final = 0xDD
+_HEAD_BYTES: Final = {0xDC: 3, _LONG_LIST: 5}
+"""The marks of lists in MessagePack, and the size of their heads. A short list has a head of one byte."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -85,17 +92,14 @@ async def restore(
         return last
 
     try:
-        async with aclosing(state.rows(spans, position)) as parts:
-            async for rows in parts:
-                for start, end in _pages(rows):
-                    page = rows[start:end]
-                    if len(sending) == UNDER_WAY:
-                        position = await next_taken()
-                    data = _encode(page)
-                    call = partial(cluster.write, name, data, position)
-                    sending.append((page[-1][0], asyncio.ensure_future(patient(call))))
-                    total += len(page)
-                    gauge.tell(len(data), state.passed)
+        async with aclosing(_pages(state.rows(spans, position))) as pages:
+            async for data, count, last in pages:
+                if len(sending) == UNDER_WAY:
+                    position = await next_taken()
+                call = partial(cluster.write, name, data, position)
+                sending.append((last, asyncio.ensure_future(patient(call))))
+                total += count
+                gauge.tell(len(data), state.passed)
         while sending:
             await next_taken()
         gauge.end()
@@ -117,8 +121,36 @@ def _name(archive: Archive, state: State, wanted: Selection) -> str:
     return hashlib.sha256(_encode(what)).hexdigest()[:24]
 
 
-def _pages(rows: list[tuple[bytes, bytes]]) -> list[tuple[int, int]]:
+async def _pages(source: AsyncGenerator[Rows, None]) -> AsyncGenerator[tuple[bytes, int, bytes], None]:
+    """Lists of rows in MessagePack, each with the number of its rows and its last key."""
+    parts: list[memoryview] = []
+    count = size = sent = 0
+    last = b""
+    async with aclosing(source):
+        async for rows in source:
+            for start, end in _parts(rows):
+                part = rows[start:end]
+                parts.append(_items(part))
+                count, size, last = count + len(part), size + len(parts[-1]), part[-1][0]
+                if size >= min(sent, PAGE_BYTES):
+                    yield _joined(parts, count), count, last
+                    parts, count, size, sent = [], 0, 0, sent + size
+    if parts:
+        yield _joined(parts, count), count, last
+
+
+def _items(rows: Rows) -> memoryview:
+    """A list in MessagePack, without the head that says its length."""
+    data = _encode(rows)
+    return memoryview(data)[_HEAD_BYTES.get(data[0], 1) :]
+
+
+def _joined(parts: list[memoryview], count: int) -> bytes:
+    return b"".join([bytes([_LONG_LIST]), count.to_bytes(4), *parts])
+
+
+def _parts(rows: Rows) -> list[tuple[int, int]]:
     """Where to cut the rows: by number, and by size where they are large."""
     size = sum([len(key) + len(value) for key, value in rows])
-    step = max(1, min(PAGE_ROWS, len(rows) * PAGE_BYTES // (size + 1)))
+    step = max(1, min(PAGE_ROWS, len(rows) * PART_BYTES // (size + 1)))
     return [(start, start + step) for start in range(0, len(rows), step)]

@@ -96,12 +96,10 @@ class ChangeNotes:
         `may_begin`: no release that lacks notes can get this engine any more. Such a release would leave them behind.
         """
         self._coming, self._coming_head, self._coming_page = b"", None, False
-        if not versions and not stretches and not self._bound:
-            return []
         if not self._loaded:
             self._load()
         head = self._head
-        if head is None:
+        if head is None:  # a new shard's first batch begins the notes, so its floor is 0
             if not may_begin and not self._demanded:
                 return []
             head = self._coming_head = (_surveyed_floor(self._engine), 0, [])

@@ -17,6 +17,7 @@ from shardforge.storage import mvcc
 from shardforge.txn.feeds import history
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.store import Store
+from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import until
 
@@ -147,7 +148,7 @@ def test_a_state_comes_with_every_change_since() -> None:
     play(scenario)
 
 
-def test_a_page_comes_in_time_where_nothing_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_page_comes_in_time_where_a_previous_release_reads_all(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "LOOK_BYTES", 5000)
     monkeypatch.setattr(history, "PAIRS_A_TURN", 100)
 
@@ -158,6 +159,7 @@ def test_a_page_comes_in_time_where_nothing_has_changed(monkeypatch: pytest.Monk
         before = await store.protected_timestamps.begin("a", 60)
         await run(session, "UPDATE t SET v = 'y' WHERE id = 999")
         now = await store.protected_timestamps.begin("b", 60)
+        monkeypatch.setattr(store.coordinator.client.host.gate, "version", OLDEST)
         found, cursor, pages = 0, b"k", 0
         while cursor:
             page = await store.history.page(Wanted(before, now, now), cursor, 1 << 20)

@@ -237,6 +237,56 @@ class ColumnsRequest(msgspec.Struct, frozen=True, tag=True):
     folder: str
 
 
+class PagesRequest(msgspec.Struct, frozen=True, tag=True):
+    """The versions of a full backup, read from the copy of an engine, become pages."""
+
+    path: str
+    start: bytes
+    end: bytes
+    """These two are keys of the engine."""
+    behind: bytes
+    """The cursor behind the last page."""
+    decided: bytes
+    """A key whose newest version up to `since` lies before `start`; empty: there is none."""
+    since: int
+    until: int
+    """Of each row the newest version up to `since` is wanted, and all later ones up to `until`."""
+    page_bytes: int
+
+
+class Packed(msgspec.Struct, frozen=True):
+    """A page of such a job."""
+
+    data: bytes
+    count: int
+    first: bytes
+    last: bytes
+    behind: bytes
+    """The engine's last key that was looked at, or the request's `behind` for the last page."""
+
+
+class RestoreRequest(msgspec.Struct, frozen=True, tag=True):
+    """Pages of a backup's rows become sorted files of restored tables."""
+
+    tables: tuple[tuple[Table, Table], ...]
+    """Each table as it was, and as it is to be."""
+    types: dict[int, int]
+    """The new oids that rows may hold, by their old ones."""
+    folder: str
+    plain: bool
+
+
+class Renumbered(msgspec.Struct, frozen=True):
+    """A page that such a job has taken."""
+
+    span: tuple[bytes, bytes] | None
+    """The first and the last new key; None: the page has no row that is wanted."""
+    large: list[tuple[bytes, bytes]]
+    """The rows that get into no file, because an engine stores them in pieces."""
+    fault: str = ""
+    """Why the page cannot be read."""
+
+
 class Gathered(msgspec.Struct, frozen=True):
     """The next Arrow files of such a job; "" where there is none."""
 
@@ -281,4 +331,6 @@ class Sorted(msgspec.Struct, frozen=True):
     """A key that is surely there twice."""
 
 
-Request: TypeAlias = LoadRequest | EncodeRequest | CopyRequest | CheckRequest | ColumnsRequest
+Request: TypeAlias = (
+    LoadRequest | EncodeRequest | CopyRequest | CheckRequest | ColumnsRequest | PagesRequest | RestoreRequest
+)

@@ -62,7 +62,7 @@ async def engine_copies(
         shard, parts = next(iter(by_shard(coordinator, spans).items()))
         path, end = work.new_path("copy"), parts[-1][1]
         with suppress(MovedError):
-            if not await _linked(shard, rows, timestamp, work, path):
+            if not await linked(shard, rows, timestamp, work, path):
                 await shard.ask(Close(timestamp, wait=True, spans=rows))
                 path = work.new_path("pages")
                 end, fetch_bytes = await _fetch(coordinator, parts, work, path, fetch_bytes)
@@ -76,7 +76,7 @@ def spans_from(spans: Sequence[Bounds], key: bytes) -> list[Bounds]:
     return [(max(start, key), end) for start, end in spans if key < end]
 
 
-async def _linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, work: Work, folder: Path) -> bool:
+async def linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, work: Work, folder: Path) -> bool:
     """Copy this node's replica of a shard; false if there is none that has all rows."""
     replica = await shard.copy_at(timestamp, rows)
     if replica is None or replica.damage is not None:

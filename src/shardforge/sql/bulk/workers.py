@@ -29,10 +29,19 @@ from shardforge.errors import StorageError
 from shardforge.ports import Blocking
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.heap import trim
-from shardforge.sql.bulk.messages import CheckRequest, ColumnsRequest, EncodeRequest, LoadRequest, Request
+from shardforge.sql.bulk.messages import (
+    CheckRequest,
+    ColumnsRequest,
+    EncodeRequest,
+    LoadRequest,
+    PagesRequest,
+    Request,
+    RestoreRequest,
+)
 from shardforge.storage.files import NoSpaceError, failure
 
 if TYPE_CHECKING:
+    from shardforge.sql.bulk.backups import Paging, Restoring
     from shardforge.sql.bulk.checking import Checking
     from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode
@@ -83,7 +92,11 @@ class Worker(Protocol):
         ...
 
 
-def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns:
+def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns | Paging | Restoring:
+    if isinstance(request, PagesRequest | RestoreRequest):
+        from shardforge.sql.bulk.backups import Paging, Restoring
+
+        return Paging(request) if isinstance(request, PagesRequest) else Restoring(request)
     from shardforge.sql.bulk.checking import Checking  # loads numpy and pyarrow
     from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode

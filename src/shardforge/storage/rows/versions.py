@@ -37,14 +37,32 @@ class Seen(NamedTuple):
         )
 
 
+def _suffixes(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
+    """The last eight bytes of each key as a number, which is smaller for a later version."""
+    _, offsets, data = engine_keys.buffers()
+    ends = np.frombuffer(offsets, np.int32)[engine_keys.offset + 1 :][: len(engine_keys)]
+    return np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8].astype(np.uint64)
+
+
+def kept_between(engine_keys: pa.Array, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
+    """The places of the rows that a reader at `since` sees, and of all later versions up to `until`.
+
+    `decided` is a key of which that reader has met a version before these.
+    """
+    times, keys = _suffixes(engine_keys), pc.binary_slice(engine_keys, 1, -8)
+    is_old = times >= np.uint64(_TOP - (since << 1 | 1))
+    is_later = ~is_old & (times >= np.uint64(_TOP - (until << 1 | 1)))
+    again = pc.equal(keys[1:], keys[:-1]).to_numpy(zero_copy_only=False)
+    is_hidden = np.concatenate(([keys[0].as_py() == decided], again & is_old[:-1]))
+    return np.flatnonzero(is_later | (is_old & ~is_hidden & (times & np.uint64(1) == 1)))
+
+
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
     """The versions that a reader at a timestamp sees, of pairs in the engine's order.
 
     `decided`: as the call before told.
     """
-    _, offsets, data = pairs.keys.buffers()
-    ends = np.frombuffer(offsets, np.int32)[pairs.keys.offset + 1 :][: len(pairs.keys)]
-    times = np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8].astype(np.uint64)  # complements
+    times = _suffixes(pairs.keys)
     is_seen = times >= np.uint64(_TOP - (timestamp << 1 | 1))
     is_row = times & np.uint64(1) == 1
     keys = pc.binary_slice(pairs.keys, 1, -8)

@@ -4,8 +4,8 @@
 
 After the second step nothing hides what T sees: no pending commit, no intent. So a page is a plain walk over stored
 versions, wherever the shard is led, and whichever node is asked. Reading is refused when no protected timestamp covers
-it (`txn/feeds/protected_timestamps.py`). A page of changes walks only over the keys that each shard has noted as changed
-(`storage/change_notes.py`).
+it (`txn/feeds/protected_timestamps.py`). A page of changes walks only over the keys that each shard has noted as
+changed (`storage/change_notes.py`).
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class History:
         await self._apply(until)
         found: list[Pair] = []
         size = looked_at = 0
-        while place.key < KEY_SPACE_END and size < bytes_max and looked_at < LOOK_BYTES:
+        while not place.is_end and size < bytes_max and looked_at < LOOK_BYTES:
             try:
                 pairs, behind, deleted = await self._portion(place, wanted)
             except MovedError:
@@ -106,7 +106,7 @@ class History:
         protected = await self._protected.rows()  # afterwards, since another process may remove one at any time
         if not keeps(protected, since, versions=True) or (after and not keeps(protected, after, versions=False)):
             raise QueryError("the versions of that time are not kept any more", "55000")
-        if place.key >= KEY_SPACE_END:
+        if place.is_end:
             return Page(found, b"", 1.0)
         return Page(found, place.cursor, self._passed(place))
 
@@ -169,6 +169,11 @@ class Place(NamedTuple):
         if cursor[:1] not in (b"", b"k"):
             raise QueryError("not a cursor of the history", "22023")
         return cls(cursor[1:])
+
+    @property
+    def is_end(self) -> bool:
+        """Whether no key follows."""
+        return self.key >= KEY_SPACE_END
 
     @property
     def cursor(self) -> bytes:

@@ -1,0 +1,172 @@
+"""The node's side of full backups and of restores: bulk workers do all that concerns single rows.
+
+    backup    links to a replica's files -> a worker chooses the versions -> pages
+    restore   pages -> a worker gives new numbers and writes sorted files -> the shards' logs
+
+A job lasts over many calls, and waits a while for the next one. It holds nothing that a call needs: after a pause, or
+at another node, a new job goes on from the call's cursor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Final
+
+from shardforge.backup.cluster import Page
+from shardforge.backup.plan import Plan
+from shardforge.errors import NetworkError
+from shardforge.scheduler.cleanup import undone_by
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.client.client import Shard
+from shardforge.sql.bulk.messages import MadeFile, Packed, PagesRequest, Renumbered, RestoreRequest
+from shardforge.sql.bulk.sources import linked
+from shardforge.sql.bulk.workers import Work, Workers
+from shardforge.txn.bulk.ingest import moment, repeated
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.feeds.history import History, Place, Wanted
+
+PAGE_BYTES: Final = 4 << 20
+SMALL_BYTES: Final = 2 << 20
+"""A smaller shard or restore takes less time in the node than a worker needs to start."""
+SMALL_BYTES_IN_PLACE: Final = 512
+"""The same limit where no process is started, as in the simulator."""
+IDLE_SECONDS: Final = 30.0
+
+
+class _Waiting:
+    """Jobs between two calls."""
+
+    def __init__(self) -> None:
+        self._jobs: dict[Hashable, tuple[Work, asyncio.TimerHandle]] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+
+    def take(self, name: Hashable) -> Work | None:
+        """Return the job that waits under a name. It is the caller's from now on."""
+        if name not in self._jobs:
+            return None
+        work, timer = self._jobs.pop(name)
+        timer.cancel()
+        return work
+
+    async def keep(self, name: Hashable, work: Work) -> None:
+        """Let a job wait for the next call. A job in place costs nothing to begin, so it ends now."""
+        if work.plain or name in self._jobs:
+            await work.close()
+        else:
+            self._jobs[name] = work, asyncio.get_running_loop().call_later(IDLE_SECONDS, self.end, name)
+
+    def end(self, name: Hashable) -> None:
+        """End the job that waits under a name, if there is one."""
+        work = self.take(name)
+        if work is not None:
+            task = asyncio.ensure_future(work.close())
+            self._closing.add(task)
+            task.add_done_callback(self._closing.discard)
+
+
+def _small_bytes(workers: Workers) -> int:
+    return SMALL_BYTES_IN_PLACE if workers.in_place else SMALL_BYTES
+
+
+class FilePages:
+    """Reads the pages of full backups from the files of this node's replicas."""
+
+    def __init__(self, coordinator: Coordinator, history: History, workers: Workers) -> None:
+        self._coordinator = coordinator
+        self._history = history
+        self._workers = workers
+        self._waiting = _Waiting()
+
+    async def read(self, wanted: Wanted, cursor: bytes) -> Page | None:
+        """Return the page at a cursor, or None if no worker can read its shard. Raises as `History.page` does."""
+        work = self._waiting.take((wanted, cursor)) or await self._begin(wanted, Place.of(cursor))
+        if work is None:
+            return None
+        packed: Packed = await undone_by(work.call("page", kind=Packed), work.close)
+        behind = Place.of(packed.behind)
+        if behind.version:
+            await self._waiting.keep((wanted, behind.cursor), work)
+        else:
+            await work.close()
+        end = await self._history.checked(wanted, [], behind)
+        return Page(packed.data, packed.count, packed.first, packed.last, end.cursor, end.passed)
+
+    async def _begin(self, wanted: Wanted, place: Place) -> Work | None:
+        if wanted.after or place.is_end or not await self._history.is_applied(wanted.until):
+            return None
+        shard = self._coordinator.router.shard_of(place.key)
+        replica = self._coordinator.client.host.find(shard.id)
+        if replica is None or not replica.is_whole or replica.machine.size_bytes < _small_bytes(self._workers):
+            return None
+        if replica.machine.engine.has_large_values:  # a worker would hold hundreds of them at once
+            return None
+        work = await self._workers.take()
+        if await undone_by(self._give_copy(work, shard, wanted, place), work.close):
+            return work
+        await work.close()
+        return None
+
+    async def _give_copy(self, work: Work, shard: Shard, wanted: Wanted, place: Place) -> bool:
+        path, end = work.folder / "copy", Place(shard.descriptor.span.end)
+        try:
+            if not await linked(shard, (), wanted.until, work, path):
+                return False
+        except MovedError:
+            return False
+        span, decided = (place.engine_key, end.engine_key), place.dealt_with(wanted.since)
+        await work.begin(PagesRequest(str(path), *span, end.cursor, decided, wanted.since, wanted.until, PAGE_BYTES))
+        return True
+
+
+class FileLanding:
+    """Stores the pages of restores as sorted files."""
+
+    def __init__(self, coordinator: Coordinator, workers: Workers) -> None:
+        self._coordinator = coordinator
+        self._workers = workers
+        self._waiting = _Waiting()
+        self._turn = asyncio.Lock()
+        """Pages come several at a time, and share one worker."""
+        self._came: dict[int, int] = {}
+        """The bytes that each attempt to restore has brought to this node."""
+
+    def takes(self, attempt: int, size: int) -> bool:
+        """Count a page of a restore, and return whether the restore is large enough for a worker by now."""
+        came = self._came[attempt] = self._came.get(attempt, 0) + size
+        return came > _small_bytes(self._workers)
+
+    async def write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> None:
+        """Store a page. `check` is called once its timestamp is allocated, and raises if the restore is over."""
+        async with self._turn:
+            kept = self._waiting.take(attempt)
+            work = kept or await self._workers.take()
+
+            async def store() -> None:
+                if kept is None:
+                    await work.begin(RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain))
+                await self._store(work, data, check)
+
+            await undone_by(store(), work.close)
+            await self._waiting.keep(attempt, work)
+
+    async def _store(self, work: Work, data: bytes, check: Callable[[], Awaitable[None]]) -> None:
+        taken: Renumbered = await work.call("take", data, kind=Renumbered)
+        if taken.fault:
+            raise NetworkError(f"rows of a restore cannot be read: {taken.fault}")
+        spans = [] if taken.span is None else [taken.span]
+
+        async def link() -> None:
+            async with moment(self._coordinator, spans) as now:
+                await check()
+                files = await work.call("write", now.timestamp, now.boundaries, kind=list[MadeFile])
+                await now.link(work.blocking, files)
+                await now.write(taken.large)
+
+        if spans:
+            await repeated(self._coordinator, link)
+
+    def forget(self, attempt: int) -> None:
+        """A restore is over."""
+        self._came.pop(attempt, None)
+        self._waiting.end(attempt)

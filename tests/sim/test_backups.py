@@ -1,0 +1,111 @@
+"""An incremental backup reads what has changed and nothing else, whatever has happened to the shards meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any
+
+import pytest
+
+from shardforge.backup.creation import create
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.plan import Selection
+from shardforge.backup.recovery import restore
+from shardforge.shard.leader import stored
+from shardforge.shard.state.application import Application
+from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.ddl.backfill import by_workers
+from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage.engine import Pair
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, run_scene, until
+
+pytestmark = pytest.mark.interpreted
+
+ROWS = 200
+Event = Callable[[Cluster], Awaitable[object]]
+
+
+async def a_restart(cluster: Cluster) -> None:
+    for node in cluster.nodes:  # else the log is applied again, which makes the notes anew
+        for shard in (1, 2):
+            node.host.find(shard).machine.engine.flush()
+    await cluster.restart(1, 2, 3)
+    await (await cluster.session(1)).run(f"UPDATE t SET n = -1 WHERE id = {cluster.ids_in(2)[2]}")
+
+
+async def a_new_leader(cluster: Cluster) -> None:
+    await cluster.lead(1, cluster.leader_of(1) % 3 + 1)
+
+
+async def a_split(cluster: Cluster) -> None:
+    await cluster.split(1)
+
+
+async def a_merge(cluster: Cluster) -> None:
+    node = cluster[cluster.controller]
+    await node.begin(node.controller.merging.merge(1))
+
+
+async def a_collection(cluster: Cluster) -> None:
+    await until(lambda: cluster[cluster.leader_of(2)].host.find(2).machine.engine.first(b"t", b"u"), 200)
+
+
+async def an_index_in_files(cluster: Cluster) -> None:
+    await (await cluster.session(1)).run("CREATE INDEX ON t (n)")
+
+
+def play(event: Event, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Restore a backup of few changes and an event. Return how many pairs of tables that backup has read."""
+    looked_at: list[Pair] = []
+
+    def counted(*arguments: Any) -> Iterator[Pair]:
+        for pair in pairs_within(*arguments):
+            looked_at.append(pair)
+            yield pair
+
+    async def scene(cluster: Cluster) -> None:
+        client, archive = await cluster.session(1), memory_archive()
+        await client.run("CREATE TABLE t (id int PRIMARY KEY, n int)")
+        await client.run(f"INSERT INTO t SELECT g, g FROM generate_series(0, {ROWS}) g")
+        await cluster[1].begin(create(LocalCluster(cluster[1].instance), archive))
+        await client.run(f"UPDATE t SET n = -1 WHERE id IN ({cluster.ids_in(1)[0]}, {cluster.ids_in(2)[0]})")
+        await client.run(f"DELETE FROM t WHERE id = {cluster.ids_in(2)[1]}")
+        await event(cluster)
+        asked = LocalCluster(cluster[1].instance)
+        assert not (await cluster[1].begin(create(asked, archive))).full
+        await cluster[1].begin(restore(asked, archive, wanted=Selection("shardforge", "t", "back")))
+        client = await cluster.session(1)
+        await client.run("SET enable_seqscan = off")
+        for query in ("SELECT * FROM {} ORDER BY id", "SELECT n FROM {} WHERE n = -1"):
+            assert await client.rows(query.format("back")) == await client.rows(query.format("t"))
+
+    monkeypatch.setattr(stored, "pairs_within", counted)
+    monkeypatch.setattr(by_workers, "ROWS_MIN", 10)
+    run_scene(scene)
+    return sum(key[1:2] != b"s" for key, _ in looked_at)
+
+
+@pytest.mark.parametrize("event", [a_restart, a_new_leader, a_split, a_collection])
+def test_only_changed_rows_are_read(event: Event, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert 3 <= play(event, monkeypatch) <= 8
+
+
+@pytest.mark.parametrize("event", [a_merge, an_index_in_files])
+def test_versions_that_come_together_are_found(event: Event, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert play(event, monkeypatch) > 8
+
+
+BROKEN = {
+    "a restart forgets single notes": (a_restart, mutated(ChangeNotes._load, "in notes:", "in ():")),
+    "absorbed versions are not noted": (a_merge, mutated(Application._absorb, "_absorbed(command)", "[]")),
+    "files are not noted": (an_index_in_files, mutated(Application._ingest, "newest or INFINITY", "0")),
+}
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize("name", BROKEN)
+def test_a_missed_change_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    event, broken = BROKEN[name]
+    with broken, pytest.raises(AssertionError):
+        play(event, monkeypatch)

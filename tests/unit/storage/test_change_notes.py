@@ -1,0 +1,87 @@
+"""The notes of changed keys name every later version, whatever happens to the engine, and little else."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from shardforge.ids import Timestamp
+from shardforge.storage import change_notes, mvcc
+from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage.engine import Pair
+from shardforge.storage.memory import MemoryEngine
+
+
+def key_of(number: int) -> bytes:
+    return b"r" + bytes(8) + number.to_bytes(4)
+
+
+def commit(engine: MemoryEngine, notes: ChangeNotes, keys: list[bytes], at: int, *, may_begin: bool = True) -> None:
+    versions = [(key, Timestamp(at), b"row") for key in keys]
+    engine.write([*notes.writes(versions, [], may_begin), *(mvcc.put_version(*version) for version in versions)])
+    notes.written()
+
+
+def read(engine: MemoryEngine, notes: ChangeNotes, after: int, moment: int) -> list[Pair]:
+    return list(pairs_within(engine, notes.changed_spans(after, (moment,)), b"v", b"w"))
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    for name, value in {"NOTES_MAX": 4, "PAGE_BYTES": 200, "PAGES_MAX": 5, "KEYS_MAX": 6, "KEY_BYTES": 16}.items():
+        monkeypatch.setattr(change_notes, name, value)
+    pick, engine, skipped = random.Random(seed), MemoryEngine(), 0
+    notes = ChangeNotes(engine)
+    for step in range(10, 200):
+        numbers = [pick.randrange(3000) for _ in range(pick.choice([0, 1, 1, 1, 3, 12]))]
+        keys = [key_of(number) + b"\xff" * (number % 7) for number in numbers]
+        if pick.random() < 0.1:  # a batch that is made and not written
+            notes.writes([(key, Timestamp(step), b"") for key in keys * 3], [], True)
+        commit(engine, notes, keys, step - pick.randrange(5), may_begin=step > 10 + 3 * seed)
+        if pick.random() < 0.2:
+            engine.flush()
+        if pick.random() < 0.1:
+            engine = engine.crash(pick.randint(0, engine.unflushed_count))
+            notes = ChangeNotes(engine)
+        after = step - pick.randrange(1, 40)
+        every, found = list(engine.scan(b"v", b"w")), read(engine, notes, after, step)
+        assert found == sorted(set(found))
+        assert {pair for pair in every if mvcc.time_of(*pair) > after} <= set(found)
+        skipped += len(found) < len(every)
+    assert skipped > 20
+
+
+@pytest.mark.parametrize("rows", [300, 5000])
+def test_one_change_reads_one_row(rows: int) -> None:
+    engine = MemoryEngine()
+    notes = ChangeNotes(engine)
+    commit(engine, notes, [key_of(number) for number in range(rows)], 5)
+    assert read(engine, notes, 5, 5) == []
+    commit(engine, notes, [key_of(7)], 6)
+    assert len(read(engine, ChangeNotes(engine), 5, 6)) == 2
+
+
+def test_the_notes_take_a_bounded_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change_notes, "NOTES_MAX", 4)
+    monkeypatch.setattr(change_notes, "PAGES_MAX", 3)
+    engine = MemoryEngine()
+    notes = ChangeNotes(engine)
+    for step in range(1, 200):
+        commit(engine, notes, [key_of(step)], step)
+    assert len(list(engine.scan(*mvcc.NOTES))) == 1 + 4 + 3
+
+
+def test_data_of_an_earlier_release_is_read_until_a_backup_is_later_than_all_of_it() -> None:
+    engine = MemoryEngine()
+    notes = ChangeNotes(engine)
+    commit(engine, notes, [key_of(number) for number in range(5000)], 5, may_begin=False)
+    assert not list(engine.scan(*mvcc.NOTES))
+    assert notes.lacks_floor()
+    notes.bound(20)
+    assert len(read(engine, notes, 19, 20)) == 5000
+    assert read(engine, notes, 20, 21) == []
+    commit(engine, notes, [key_of(7)], 22, may_begin=False)
+    again = ChangeNotes(engine)
+    assert not again.lacks_floor()
+    assert len(read(engine, again, 21, 22)) == 2
