@@ -377,11 +377,12 @@ def leftovers(nodes: Sequence[SimNode]) -> list[str]:
 
 
 def _checksum(replica: Replica) -> int | str:
-    """The checksum of all pairs of a replica's state machine, or its damage if it cannot be read."""
+    """The checksum of all pairs that replicas have in common, or its damage if it cannot be read."""
     crc = 0
     try:
         for key, value in replica.machine.engine.scan(b"", b"\xff"):
-            crc = zlib.crc32(value, zlib.crc32(key, crc))
+            if not key.startswith(mvcc.NOTES[0]):
+                crc = zlib.crc32(value, zlib.crc32(key, crc))
     except DamageError as error:
         return error.message
     return crc

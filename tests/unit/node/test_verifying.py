@@ -44,6 +44,13 @@ def replica_of(three: Three, node: int, shard: int) -> Replica:
 
 
 @given_by(on_three)
+async def test_replicas_may_differ_in_their_notes_of_changes(three: Three):
+    """Followers apply several entries in one batch, and a batch has one note."""
+    replica_of(three, 2, 1).machine.engine.write([(mvcc.NOTES[0] + b"\x01\x00\x3f", b"\x90")])
+    assert (await verified(three, 1))["equal"]
+
+
+@given_by(on_three)
 async def test_replicas_are_equal_at_one_entry_under_load(three: Three):
     session = session_of(await three.controller())
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")

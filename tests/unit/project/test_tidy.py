@@ -64,6 +64,7 @@ DOORS = {
         "sql/columnar/table_copy.py",
     },
     "numpy": {
+        "sql/bulk/backups.py",
         "sql/bulk/columns.py",
         "sql/bulk/encoding.py",
         "sql/bulk/entries.py",
@@ -87,6 +88,7 @@ DOORS = {
     "pyarrow": {
         "client/frames.py",
         "importer/arrow_files.py",
+        "sql/bulk/backups.py",
         "sql/bulk/columns.py",
         "sql/bulk/conversions.py",
         "sql/bulk/encoding.py",

@@ -29,6 +29,7 @@ from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.storage.engine import Snapshot
 from shardforge.storage.files import off_loop
+from shardforge.storage.mvcc import NOTES
 
 VERIFY_SECONDS = 300.0
 TAKE_SECONDS = 240.0
@@ -93,6 +94,8 @@ async def digest_of(state: Snapshot, blocking: Blocking) -> Digest:
         nonlocal pairs, size
         before = size
         for key, value in state.scan(start, _END):
+            if key.startswith(NOTES[0]):  # each replica has its own
+                continue
             hashed.update(len(key).to_bytes(4) + len(value).to_bytes(4) + key + value)
             pairs += 1
             size += len(key) + len(value)

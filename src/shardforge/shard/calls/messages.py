@@ -224,19 +224,6 @@ class ReadPortion(Call["Portion"], frozen=True, tag=50):
     count_max: int
 
 
-class ReadChangedPortion(Call["Portion"], frozen=True, tag=57):
-    """Like `ReadPortion`, but it may leave out the keys that have no version with after < timestamp <= until.
-
-    The span has versions or remembered deletions. The caller has closed `until`. Since version 0.5.
-    """
-
-    start: bytes
-    end: bytes
-    count_max: int
-    after: Timestamp
-    until: Timestamp
-
-
 class Portion(Answer, frozen=True, tag=150):
     pairs: Sequence[Pair]
     more: bool

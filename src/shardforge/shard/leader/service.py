@@ -10,6 +10,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls import lock_messages, messages
+from shardforge.shard.calls.backup_messages import ReadChangedPortion
 from shardforge.shard.calls.copy_messages import AskReadIndex
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
@@ -123,7 +124,7 @@ class Leaders:
             messages.UndoPrewrite.answered_by(bulk_loads.undo_prewrite),
             messages.Order.answered_by(bulk_loads.order),
             messages.ReadPortion.answered_by(stored.read_portion),
-            messages.ReadChangedPortion.answered_by(stored.read_changed_portion),
+            ReadChangedPortion.answered_by(stored.read_changed_portion),
             messages.Measure.answered_by(stored.measure),
         )
         self.host.listen(self._on_change)

@@ -6,7 +6,8 @@ from typing import Final
 
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import run_preemptible, yield_point
-from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadChangedPortion, ReadPortion
+from shardforge.shard.calls.backup_messages import ReadChangedPortion
+from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadPortion
 from shardforge.shard.leader.leader import Leader
 from shardforge.storage import mvcc
 from shardforge.storage.change_notes import pairs_within

@@ -11,6 +11,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
 from shardforge.shard.calls import messages as m
+from shardforge.shard.calls.backup_messages import ReadChangedPortion
 from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, ReadIndex, SnapshotTime
 from shardforge.shard.calls.lock_messages import GrantedEach, LockEach, Withdraw
 from shardforge.shard.calls.watch_messages import Pull, Pulled
@@ -24,7 +25,7 @@ METHOD: Final = "shard"
 
 AnyCall: TypeAlias = (
     m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
-    | m.LandmarksIn | m.PairsIn | m.ReadPortion | m.ReadChangedPortion | m.Measure | m.Close | m.Describe
+    | m.LandmarksIn | m.PairsIn | m.ReadPortion | ReadChangedPortion | m.Measure | m.Close | m.Describe
     | m.LockRow | m.LockFree | LockEach | m.LockNext | m.LockSpans | m.Unlock | Withdraw
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery

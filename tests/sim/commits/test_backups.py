@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
@@ -27,11 +28,13 @@ Event = Callable[[Cluster], Awaitable[object]]
 
 
 async def a_restart(cluster: Cluster) -> None:
+    await asyncio.sleep(1)  # followers learn of commits late
     for node in cluster.nodes:  # else the log is applied again, which makes the notes anew
         for shard in (1, 2):
             node.host.find(shard).machine.engine.flush()
     await cluster.restart(1, 2, 3)
-    await (await cluster.session(1)).run(f"UPDATE t SET n = -1 WHERE id = {cluster.ids_in(2)[2]}")
+    for _ in range(4):
+        await (await cluster.session(1)).run(f"UPDATE t SET n = n - 1 WHERE id = {cluster.ids_in(2)[2]}")
 
 
 async def a_new_leader(cluster: Cluster) -> None:
@@ -88,12 +91,12 @@ def play(event: Event, monkeypatch: pytest.MonkeyPatch) -> int:
 
 @pytest.mark.parametrize("event", [a_restart, a_new_leader, a_split, a_collection])
 def test_only_changed_rows_are_read(event: Event, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert 3 <= play(event, monkeypatch) <= 8
+    assert 3 <= play(event, monkeypatch) <= 11
 
 
 @pytest.mark.parametrize("event", [a_merge, an_index_in_files])
 def test_versions_that_come_together_are_found(event: Event, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert play(event, monkeypatch) > 8
+    assert play(event, monkeypatch) > 11
 
 
 BROKEN = {
