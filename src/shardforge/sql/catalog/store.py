@@ -270,7 +270,7 @@ class CatalogStore:
         if snapshot is None or role is None:
             return frozenset()
         groups = memberships(snapshot, role, inherited=False) - {DATABASE_OWNER}
-        return frozenset(group.name for group in snapshot.roles() if group.id in groups)
+        return frozenset(group.name for group in map(snapshot.role_by_id, groups) if group is not None)
 
     @property
     def has_passwords(self) -> bool:

@@ -18,6 +18,7 @@ from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below, types_named
 from shardforge.sql.stored.definitions import columns_in
+from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
@@ -50,7 +51,6 @@ from shardforge.sql.virtual.relations import (
     TYPE,
     live,
     meaning,
-    rewrite_oid,
     visible_indexes,
 )
 

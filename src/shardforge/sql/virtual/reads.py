@@ -9,12 +9,18 @@ from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any, Final, TypeAlias, cast
 
+from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.parts import Parts
+from shardforge.sql.catalog.routines import RoutineIndex
 from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot, StoredRelation
 from shardforge.sql.catalog.statistics import DatabaseStatistics
+from shardforge.sql.catalog.usertypes import UserTypes
 
 WHOLE: Final = object()
 """The key of a read that took an attribute as a whole."""
+
+_SETS_OF_MAPS: Final[dict[str, type]] = {"objects": NamedObjects, "routines": RoutineIndex, "user_types": UserTypes}
+"""Each slot of these sets is a map. So a new type in one schema leaves the rows of other schemas as they are."""
 
 Reads: TypeAlias = dict[tuple[str, Any], object]
 """The answers, by the dotted name of a snapshot's attribute and a key in it. None: it had no such entry."""
@@ -78,6 +84,10 @@ class NotingSnapshot(CatalogSnapshot):
         found: Any
         if name in MAPS:
             found = _NotingMap(self._snapshot, name, self.reads)
+        elif name in _SETS_OF_MAPS:
+            found = object.__new__(_SETS_OF_MAPS[name])
+            for slot in found.__slots__:
+                setattr(found, slot, _NotingMap(self._snapshot, f"{name}.{slot}", self.reads))
         elif name == "statistics":
             found = DatabaseStatistics(_NotingMap(self._snapshot, "statistics._tables", self.reads), {})
         else:

@@ -31,6 +31,7 @@ from shardforge.sql.catalog.relations import GLOBAL_TABLESPACE, SEQUENCE_COLUMNS
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
+from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
@@ -92,11 +93,6 @@ def live(relation: Table | View) -> list[Column]:
 def visible_indexes(table: Table) -> list[Index]:
     """The indexes that have a name: not the hidden row number's."""
     return [index for index in table.indexes if index.name]
-
-
-def rewrite_oid(view_oid: int) -> int:
-    """A stable oid for a view's pg_rewrite row."""
-    return 0x3000_0000 | view_oid % 0x0FFF_FFFF
 
 
 def _class(**fields: Any) -> Record:

@@ -49,9 +49,15 @@ STATEMENTS = [
     "DROP TYPE mood CASCADE",
     "DROP FUNCTION fire CASCADE",
     "DROP SCHEMA s0 CASCADE",
+    "CREATE STATISTICS x ON id, v FROM a; DROP STATISTICS s",
+    "CREATE EXTENSION citext; ALTER EXTENSION citext SET SCHEMA s1; DROP EXTENSION citext",
+    "CREATE ROLE x; ALTER ROLE x RENAME TO y; GRANT y TO s0",
+    "CREATE TABLE x (i int PRIMARY KEY) PARTITION BY LIST (i); CREATE TABLE y PARTITION OF x DEFAULT",
+    "COMMENT ON TABLE a IS 'x'; ANALYZE a; REINDEX TABLE b",
 ]
 QUESTIONS = [
     "SELECT column_name FROM information_schema.columns WHERE table_schema = '{s}'",
+    "SELECT pg_get_ruledef(oid), obj_description(oid) FROM pg_rewrite WHERE ev_class = 'b'::regclass",
     "SELECT indexdef FROM pg_indexes WHERE schemaname = '{s}'",
     "SELECT n_live_tup FROM pg_stat_user_tables WHERE schemaname = current_schema()",
     "SELECT relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = '{s}'",
@@ -86,6 +92,9 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
                     counts.append(await calls(run(session, text.format(s=f"s{number}")), "shardforge.sql"))
                 work.setdefault(text, []).append(min(counts))
             await run(session, "SET search_path = s0")
+            committed = "CREATE TABLE c (id serial PRIMARY KEY REFERENCES a); DROP TABLE c"
+            counts = [await calls(run_script(session, committed), "shardforge.sql.catalog") for _ in range(4)]
+            work.setdefault(committed, []).append(min(counts))
             for text in STATEMENTS:
                 counts = []
                 for _ in range(2):  # the first brings the indexes up to date

@@ -49,6 +49,7 @@ from shardforge.sql.session.info.privilege_functions import has_privilege, has_r
 from shardforge.sql.session.info.published_tables import PublishedTables
 from shardforge.sql.session.info.search_objects import SearchObjects
 from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.stored.holders import rule_by_oid, view_by_rule
 from shardforge.sql.stored.partition_constraints import partition_constraint
 from shardforge.sql.stored.printer import (
     Style,
@@ -60,7 +61,6 @@ from shardforge.sql.stored.printer import (
     view_text,
 )
 from shardforge.sql.stored.routines import options_text, quoted_body
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.stored.triggers import trigger_text
 from shardforge.sql.types import oids
@@ -71,7 +71,6 @@ from shardforge.sql.types.registry import (
     type_by_oid,
     type_named,
 )
-from shardforge.sql.virtual.relations import rewrite_oid
 
 
 class CatalogFunctions(SearchObjects, PublishedTables):
@@ -365,10 +364,9 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def get_ruledef(self, oid: int, pretty: bool = False) -> str | None:
         """A rule as a statement."""
-        for relation, rule in ruled(self.snapshot):
-            if rule.oid == oid:
-                return rule_text(self._reader, relation, rule, Style(pretty))
-        view = next((relation for relation, _ in self.snapshot.queries() if rewrite_oid(relation.id) == oid), None)
+        if (found := rule_by_oid(self.snapshot, oid)) is not None:
+            return rule_text(self._reader, *found, Style(pretty))
+        view = view_by_rule(self.snapshot, oid)
         return None if view is None else view_rule_text(self._reader, view, Style(pretty))
 
     # ---- visibility ------------------------------------------------------------------------------

@@ -7,8 +7,8 @@ from typing import Final
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.large_objects import tables_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.virtual.relations import system_descriptions
 
 _OF_NAMED_OBJECTS: Final = (
@@ -57,14 +57,13 @@ def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str 
         if known_trigger is not None:
             return known_trigger[1].comment
     if catalog in (None, "pg_rewrite"):
-        known_rule = next((rule for _, rule in ruled(snapshot) if rule.oid == oid), None)
+        known_rule = rule_by_oid(snapshot, oid)
         if known_rule is not None:
-            return known_rule.comment
+            return known_rule[1].comment
     if catalog in (None, "pg_policy"):
-        policies = (policy for table in snapshot.tables() for policy in table.policies)
-        known_policy = next((policy for policy in policies if policy.oid == oid), None)
+        known_policy = policy_by_oid(snapshot, oid)
         if known_policy is not None:
-            return known_policy.comment
+            return known_policy[1].comment
     if catalog in (None, "pg_constraint"):
         comment = _constraint_comment(snapshot, oid)
         if comment is not None:

@@ -17,14 +17,13 @@ from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid, view_by_rule
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.integers import regoperator_text
 from shardforge.sql.types.registry import UNNAMED
 from shardforge.sql.types.textsearch_names import PARSER, TEMPLATES
 from shardforge.sql.virtual.functions import LANGUAGES
 from shardforge.sql.virtual.indexes import METHODS, families
-from shardforge.sql.virtual.relations import rewrite_oid
 
 _METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()} | {oid: name for oid, name, _, _ in METHODS}
 _NEW_OBJECTS: Final = {"r": "relations", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
@@ -90,21 +89,15 @@ def _default(catalog: ObjectNames, oid: int) -> str | None:
 
 
 def _rule(catalog: ObjectNames, oid: int) -> str | None:
-    for relation, _ in catalog.snapshot.queries():
-        if rewrite_oid(relation.id) == oid:
-            return f"rule _RETURN on {_relation(catalog, relation.id)}"
-    for relation, rule in ruled(catalog.snapshot):
-        if rule.oid == oid:
-            return f"rule {rule.name} on {_relation(catalog, relation.id)}"
-    return None
+    if (view := view_by_rule(catalog.snapshot, oid)) is not None:
+        return f"rule _RETURN on {_relation(catalog, view.id)}"
+    found = rule_by_oid(catalog.snapshot, oid)
+    return None if found is None else f"rule {found[1].name} on {_relation(catalog, found[0].id)}"
 
 
 def _policy(catalog: ObjectNames, oid: int) -> str | None:
-    for table in catalog.snapshot.tables():
-        for policy in table.policies:
-            if policy.oid == oid:
-                return f"policy {policy.name} on {_relation(catalog, table.id)}"
-    return None
+    found = policy_by_oid(catalog.snapshot, oid)
+    return None if found is None else f"policy {found[1].name} on {_relation(catalog, found[0].id)}"
 
 
 def _trigger(catalog: ObjectNames, oid: int) -> str | None:

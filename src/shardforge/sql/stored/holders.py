@@ -1,0 +1,43 @@
+"""Finds rules and policies by their own oids, without reading the other relations."""
+
+from __future__ import annotations
+
+from shardforge.sql.catalog.descriptors import Policy, Sequence, Table, View
+from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+
+
+def rewrite_oid(view_oid: int) -> int:
+    """A stable oid for a view's pg_rewrite row."""
+    return 0x3000_0000 | view_oid % 0x0FFF_FFFF
+
+
+def rule_by_oid(catalog: CatalogSnapshot, oid: int) -> tuple[Table | View, Rule] | None:
+    """A rule that somebody has made, and whose it is."""
+    return next(((holder, rule) for holder in _holders(catalog, oid) for rule in holder.rules if rule.oid == oid), None)
+
+
+def view_by_rule(catalog: CatalogSnapshot, oid: int) -> Table | View | None:
+    """The view or materialized view whose _RETURN rule has an oid."""
+    return next((holder for holder in _holders(catalog, oid) if rewrite_oid(holder.id) == oid), None)
+
+
+def policy_by_oid(catalog: CatalogSnapshot, oid: int) -> tuple[Table, Policy] | None:
+    """A policy, and whose it is."""
+    tables = (holder for holder in _holders(catalog, oid) if isinstance(holder, Table))
+    return next(((table, policy) for table in tables for policy in table.policies if policy.oid == oid), None)
+
+
+def _holders(catalog: CatalogSnapshot, oid: int) -> list[Table | View]:
+    return [one for one in catalog.referring((oid,), _held_by) if not isinstance(one, Sequence)]
+
+
+def _held_by(relation: StoredRelation) -> list[int]:
+    if isinstance(relation, Sequence):
+        return []
+    found = [rule.oid for rule in relation.rules]
+    if isinstance(relation, View) or relation.query is not None:
+        found.append(rewrite_oid(relation.id))
+    if isinstance(relation, Table):
+        found += [policy.oid for policy in relation.policies]
+    return found
