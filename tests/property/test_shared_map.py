@@ -24,7 +24,7 @@ def test_copies_are_independent_and_know_their_differences() -> None:
         assert sorted(made.changed_keys(other)) == changed
         assert (made == other) == (not changed)
         pairs.append((made, model))
-    assert len(pairs[-1][0]) > 2000, "it has grown twice"
+    assert len(pairs[-1][0]) > 2000, "it has grown several times"
     for made, model in pairs[::5]:
         assert list(made.items()) == sorted(model.items())
         assert len(made) == len(model)
@@ -37,7 +37,7 @@ def test_an_edited_copy_of_a_large_map_takes_little_memory() -> None:
     made[7] = False
     size = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
-    assert size < 30_000
+    assert size < 10_000
 
 
 def test_earlier_sets_keep_their_members() -> None:

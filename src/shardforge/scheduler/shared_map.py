@@ -1,13 +1,14 @@
 """A map whose copies share their memory, and which finds quickly where two copies differ. PURE.
 
-The entries lie in about as many dictionaries as each of those has entries. A copy shares all of them, and its first
-edit of one copies that one alone. So two copies differ only in the dictionaries that are not the same object.
+The entries lie in a grid of small dictionaries. A copy shares the grid, and an edit copies only its own dictionary and
+the row of that. So two copies differ only in the rows and dictionaries that are not the same object.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from itertools import chain, compress
+from math import inf
 from operator import is_not
 from typing import Any, Final, TypeAlias, TypeVar, overload
 
@@ -15,9 +16,8 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-_PARTS: Final = (1, 31, 127, 509, 2039, 8191)
-"""The numbers of dictionaries. They are primes, because oids come in regular steps."""
-_SMALL: Final = 64
+_GRIDS: Final = ((64, 1, 1), (700, 1, 23), (4_000, 11, 13), (30_000, 29, 31), (200_000, 59, 61), (inf, 127, 131))
+"""For up to so many entries: the rows and columns. They are different primes, so one hash picks both evenly."""
 _FEW_MEMBERS: Final = 16
 
 
@@ -27,26 +27,30 @@ class SharedMap(MutableMapping[K, V]):
     Only the code that has made a copy edits it, before anybody else gets to see it.
     """
 
-    __slots__ = ("_count", "_own", "_parts", "_size")
+    __slots__ = ("_columns", "_grid", "_own", "_room", "_rows", "_size")
+    _grid: list[list[dict[K, V]]]
+    _rows: int
+    _columns: int
+    _room: float
+    """The number of entries beyond which it needs a larger grid."""
 
     def __init__(self, entries: Mapping[K, V] | None = None) -> None:
-        self._parts: list[dict[K, V]] = [dict(entries.items()) if entries else {}]
-        self._count = 1
-        self._size = len(self._parts[0])
         self._own: set[int] | None = None
-        """The places of the dictionaries that no copy shares. None: even the list of them may be shared."""
-        self._make_room()
+        """The ids of the rows and dictionaries that no copy shares. None: even the grid may be shared."""
+        self._size = 0 if entries is None else len(entries)
+        self._spread({} if entries is None else entries)
 
     def copy(self) -> SharedMap[K, V]:
         """A map with the same entries. This takes the same time for any size."""
         made: SharedMap[K, V] = SharedMap.__new__(SharedMap)
-        made._parts, made._count, made._size = self._parts, self._count, self._size
+        made._grid, made._size = self._grid, self._size
+        made._room, made._rows, made._columns = self._room, self._rows, self._columns
         made._own = self._own = None
         return made
 
     def is_copy_of(self, other: SharedMap[K, V]) -> bool:
         """Whether neither map has been edited since one was copied from the other."""
-        return self._parts is other._parts
+        return self._grid is other._grid
 
     @overload
     def get(self, key: K, /) -> V | None: ...
@@ -54,13 +58,15 @@ class SharedMap(MutableMapping[K, V]):
     def get(self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: Any = None) -> Any:
         """The value of a key, or else the default."""
-        return self._parts[hash(key) % self._count].get(key, default)
+        code = hash(key)
+        return self._grid[code % self._rows][code % self._columns].get(key, default)
 
     def __getitem__(self, key: K) -> V:
-        return self._parts[hash(key) % self._count][key]
+        code = hash(key)
+        return self._grid[code % self._rows][code % self._columns][key]
 
     def __contains__(self, key: Any) -> bool:
-        return key in self._parts[hash(key) % self._count]
+        return self.get(key) is not None
 
     def __len__(self) -> int:
         return self._size
@@ -72,7 +78,7 @@ class SharedMap(MutableMapping[K, V]):
 
     def unordered(self) -> Iterator[K]:
         """The keys in an order that differs from process to process. They need not be comparable."""
-        return chain.from_iterable(self._parts)
+        return chain.from_iterable(chain.from_iterable(self._grid))
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, SharedMap):
@@ -87,8 +93,8 @@ class SharedMap(MutableMapping[K, V]):
         part[key] = value
         if is_new:
             self._size += 1
-            if self._size > 2 * self._count**2 + _SMALL:
-                self._make_room()
+            if self._size > self._room:
+                self._spread(self._merged())
 
     def __delitem__(self, key: K) -> None:
         del self._edited(key)[key]
@@ -103,36 +109,47 @@ class SharedMap(MutableMapping[K, V]):
 
     def changed_keys(self, other: SharedMap[K, V]) -> list[K]:
         """The keys at which the two maps do not hold the same object, in any order."""
-        if self._parts is other._parts:
+        if self._grid is other._grid:
             return []
-        if self._count != other._count:  # one has grown since, which happens once for each sixteenfold
+        if self._room != other._room:  # one has grown since, which happens once for each sevenfold
             return _changed(self._merged(), other._merged())
-        pairs = compress(zip(self._parts, other._parts, strict=True), map(is_not, self._parts, other._parts))
-        return [key for ours, theirs in pairs for key in _changed(ours, theirs)]
+        rows = _differing(self._grid, other._grid)
+        return [key for pair in rows for ours, theirs in _differing(*pair) for key in _changed(ours, theirs)]
 
     def _edited(self, key: K) -> dict[K, V]:
         """The dictionary of a key, which no copy shares from now on."""
-        place = hash(key) % self._count
-        if self._own is None:
-            self._parts, self._own = self._parts.copy(), set()
-        if place not in self._own:
-            self._own.add(place)
-            self._parts[place] = self._parts[place].copy()
-        return self._parts[place]
+        code, own = hash(key), self._own
+        if own is None:
+            own = self._own = set()
+            self._grid = self._grid.copy()
+        number, place = code % self._rows, code % self._columns
+        row = self._grid[number]
+        if id(row) not in own:
+            row = self._grid[number] = row.copy()
+            own.add(id(row))
+        if id(row[place]) not in own:
+            row[place] = row[place].copy()
+            own.add(id(row[place]))
+        return row[place]
 
     def _merged(self) -> dict[K, V]:
         merged: dict[K, V] = {}
-        for part in self._parts:
+        for part in chain.from_iterable(self._grid):
             merged.update(part)
         return merged
 
-    def _make_room(self) -> None:
-        count = next((count for count in _PARTS if self._size <= 2 * count**2 + _SMALL), _PARTS[-1])
-        if count > self._count:
-            parts: list[dict[K, V]] = [{} for _ in range(count)]
-            for key, value in self._merged().items():
-                parts[hash(key) % count][key] = value
-            self._parts, self._count, self._own = parts, count, None
+    def _spread(self, entries: Mapping[K, V]) -> None:
+        """Put all entries into a new grid that has room for them."""
+        room, rows, columns = next(grid for grid in _GRIDS if self._size <= grid[0])
+        grid: list[list[dict[K, V]]] = [[{} for _ in range(columns)] for _ in range(rows)]
+        for key, value in entries.items():
+            code = hash(key)
+            grid[code % rows][code % columns][key] = value
+        self._grid, self._room, self._rows, self._columns, self._own = grid, room, rows, columns, None
+
+
+def _differing(ours: list[T], theirs: list[T]) -> Iterator[tuple[T, T]]:
+    return compress(zip(ours, theirs, strict=True), map(is_not, ours, theirs))
 
 
 def _changed(old: dict[K, V], new: dict[K, V]) -> list[K]:

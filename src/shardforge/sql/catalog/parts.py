@@ -50,7 +50,8 @@ class Parts:
         self._sources: tuple[SharedMap[int, Any], ...] = (relations, types)
         gone: list[_Object] = []
         come: list[_Object] = [] if other else list(INFORMATION_DOMAINS)
-        for old, new in zip(other._sources if other else (SharedMap(), SharedMap()), self._sources, strict=True):
+        before: tuple[SharedMap[int, Any], ...] = other._sources if other else (SharedMap(), SharedMap())
+        for old, new in zip(before, self._sources, strict=True):
             changed = new.changed_keys(old)
             gone += [one for one in map(old.get, changed) if isinstance(one, _Object)]
             come += [one for one in map(new.get, changed) if isinstance(one, _Object)]

@@ -74,7 +74,7 @@ class _Sources(NamedTuple):
 
 
 def _matching(index: Mapping[Any, Collection[int]], wanted: Wanted) -> list[Collection[int]]:
-    values: Iterable[Any] = wanted.values
+    values: Collection[Any] = wanted.values
     if wanted.negated:
         values = set(index.unordered() if isinstance(index, SharedMap) else index) - wanted.values
     return [index[value] for value in each(values) if value in index]
