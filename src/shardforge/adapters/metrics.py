@@ -89,6 +89,7 @@ class NodeCollector(Collector):
             "bytes_sent_total",
             "plan_cache_hits_total",
             "plan_cache_misses_total",
+            "plan_cache_copies_total",
             "columnar_queries_total",
             "transactions_committed_total",
             "transactions_rolled_back_total",

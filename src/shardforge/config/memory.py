@@ -17,6 +17,9 @@ BYTES_FOR_A_PLAN: Final = 4 * MIB
 """Nobody counts the memory of plans. So one is kept for many times its size, and together they stay in the overhead."""
 PLANS_MIN: Final = 1000
 PLANS_MAX: Final = 20_000
+BYTES_FOR_A_COPY: Final = MIB // 7
+"""A tenant's copy of a plan takes about a tenth of this."""
+COPIES_MAX: Final = 200_000
 
 
 def apportioned(config: Config) -> Config:
@@ -42,6 +45,11 @@ def plans_max(config: Config) -> int:
     if config.sql.statement_cache_size >= 0:
         return config.sql.statement_cache_size
     return min(max(apportioned(config).cluster.memory // BYTES_FOR_A_PLAN, PLANS_MIN), PLANS_MAX)
+
+
+def plan_copies_max(config: Config) -> int:
+    """How many copies of plans are kept, each of them for the tables of one tenant."""
+    return min(apportioned(config).cluster.memory // BYTES_FOR_A_COPY, COPIES_MAX)
 
 
 def overhead_of(limit: int) -> int:

@@ -16,7 +16,7 @@ from typing import Any
 from shardforge.config import ColumnsConfig
 from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
-from shardforge.config.memory import apportioned, plans_max
+from shardforge.config.memory import apportioned, plan_copies_max, plans_max
 from shardforge.ids import NodeId
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock, Upstreams
@@ -123,7 +123,7 @@ class Incarnation:
             clock=clock,
             telemetry=telemetry,
             random=randomness,
-            plans=PlanCache(plans_max(config)),
+            plans=PlanCache(plans_max(config), plan_copies_max(config)),
             features=FEATURES,
             set_log_level=set_log_level,
             started_us=started_us,

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from shardforge.config.live import LiveConfig
-from shardforge.config.memory import plans_max
+from shardforge.config.memory import plan_copies_max, plans_max
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
@@ -222,7 +222,7 @@ class StaleReads:
             clock=self._clock,
             telemetry=self._telemetry,
             random=self._random,
-            plans=PlanCache(plans_max(self._live.now)),
+            plans=PlanCache(plans_max(self._live.now), plan_copies_max(self._live.now)),
             features=FEATURES,
             set_log_level=self._set_log_level,
             started_us=self._started_us,

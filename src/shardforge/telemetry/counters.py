@@ -115,6 +115,7 @@ class Telemetry:
     """The readings of the last hour."""
     plan_cache_hits_total: int = 0
     plan_cache_misses_total: int = 0
+    plan_cache_copies_total: int = 0
     plans_made_for: dict[str, int] = field(default_factory=dict)
     planning_seconds_for: dict[str, float] = field(default_factory=dict)
     """The misses and their time, by the reason."""

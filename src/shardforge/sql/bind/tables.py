@@ -39,7 +39,7 @@ from shardforge.sql.catalog.typenames import domain_default
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.types import oids
 
-_NEXTVAL = 1574
+NEXTVAL: Final = 1574
 XMAX: Final = -4
 """The number of column `xmax`: of a row that ON CONFLICT has updated it is not 0, which tells it from a new one."""
 
@@ -257,7 +257,7 @@ def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
 @binds("NextValueExpr")
 def _bind_next_value(scope: Scope, node: Node) -> Expression:
     """The next value of an identity column. It needs no privilege, so it has an argument that SQL cannot give."""
-    return call_function(scope.shared, _NEXTVAL, (Const(node["seqid"], oids.REGCLASS), Const(True, oids.BOOL)))
+    return call_function(scope.shared, NEXTVAL, (Const(node["seqid"], oids.REGCLASS), Const(True, oids.BOOL)))
 
 
 @dataclass(slots=True)

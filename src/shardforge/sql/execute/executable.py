@@ -41,7 +41,7 @@ from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators.basic import Change, spooled
 from shardforge.sql.execute.operators.ctes import with_changes
 from shardforge.sql.execute.operators.locking import Choices, Restart
-from shardforge.sql.execute.precautions import goes_singly, precautions_for
+from shardforge.sql.execute.precautions import Precautions, goes_singly, precautions_for
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import Plan
 from shardforge.sql.plan.nodes import Node
@@ -66,21 +66,32 @@ class Executable:
     """A compiled plan."""
 
     def __init__(
-        self, plan: Plan, *, packed: bool = False, fast_paths: bool = True, counters: Counters | None = None
+        self,
+        plan: Plan,
+        *,
+        packed: bool = False,
+        fast_paths: bool = True,
+        counters: Counters | None = None,
+        like: tuple[Executable, Node] | None = None,
     ) -> None:
         """Compile the plan.
 
         With `packed`, rows may stay in their stored form, except those that `run` returns.
         With `counters`, every operator counts its rows and its time for EXPLAIN ANALYZE.
+        `like` is for `for_tables`.
         """
         self.plan = plan
         self._fast_paths = fast_paths
         compiler = Compiler(None if counters is None else counters.wrap, fast_paths=fast_paths)
-        self.root = compiler.compile(with_stored_rows(plan.root, packed=packed) if counters is None else plan.root)
-        self._precautions = precautions_for(plan.root)
+        self.compiled: Node = plan.root if like is None else like[1]
+        """The nodes that the operators are made from. They decode columns late."""
+        if like is None and counters is None:
+            self.compiled = with_stored_rows(plan.root, packed=packed)
+        self.root = compiler.compile(self.compiled)
+        self._precautions: Precautions = precautions_for(plan.root) if like is None else like[0]._precautions
         self.has_effects = compiler.has_effects()
         """Whether computing a row has side effects, so that it matters how many rows are taken."""
-        self._singly = goes_singly(plan.root, has_effects=self.has_effects)
+        self._singly: bool = goes_singly(plan.root, has_effects=self.has_effects) if like is None else like[0]._singly
         self.short_query: ShortQuery | None = None
         """The fast path of a query for few rows."""
         self.one_row: OneRow | None = None
@@ -92,11 +103,20 @@ class Executable:
         if counters is not None:
             counters.scans = compiler.scans
             return
-        if fast_paths and plan.failure is None:
+        if like is not None and like[0].short_query is not None:
+            self.short_query, self.way = ShortQuery(self.root, like[0].short_query.reads_one_key), like[0].way
+        elif fast_paths and plan.failure is None:
             self._find_fast_path()
         is_simple = self.way != ways.READ_BY_KEY and not self._precautions.collects and not self.has_effects
         if is_simple and plan.query is not None:
             self._large_query = LargeQuery(plan.query, plan.root)
+
+    def for_tables(self, plan: Plan, compiled: Node) -> Executable:
+        """This plan for other tables of the same definitions, given the copies of `plan` and `compiled`.
+
+        All operators are made anew, so none can keep the storage of this one's tables.
+        """
+        return Executable(plan, fast_paths=self._fast_paths, like=(self, compiled))
 
     def _find_fast_path(self) -> None:
         if isinstance(self.root, Change):

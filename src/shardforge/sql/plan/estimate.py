@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from shardforge.encoding.keys import key_encoder
@@ -17,7 +17,13 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, TableStatistics, value_codec
+from shardforge.sql.catalog.statistics import (
+    ColumnStatistics,
+    DatabaseStatistics,
+    IndexStatistics,
+    TableStatistics,
+    value_codec,
+)
 from shardforge.sql.plan.comparisons import (
     EQUAL,
     Comparison,
@@ -59,8 +65,8 @@ class _Source(NamedTuple):
 class Estimates:
     """Estimates about the columns of one statement."""
 
-    def __init__(self, catalog: CatalogSnapshot) -> None:
-        self._catalog: CatalogSnapshot | None = catalog
+    def __init__(self, catalog: CatalogSnapshot | None) -> None:
+        self._catalog = catalog
         self._kept: dict[int, TableStatistics | None] = {}
         """After `finish`: the statistics of the tables that the statement reads."""
         self._sources: dict[ColumnId, _Source] = {}
@@ -71,6 +77,13 @@ class Estimates:
         known = self._catalog.statistics  # a read through the catalog would make the plan depend on them
         self._kept = {source.table.id: known.of(source.table) for source in each(self._sources.values())}
         self._catalog = None
+
+    def for_tables(self, tables: Mapping[int, Table], statistics: DatabaseStatistics) -> Estimates:
+        """These finished estimates, with the statistics of other tables in the place of those with these oids."""
+        made = Estimates(None)
+        made._sources = self._sources
+        made._kept = self._kept | {oid: statistics.of(table) for oid, table in tables.items()}
+        return made
 
     def note(self, relation: Relation) -> None:
         """Learn which column of which table stands behind each column of a relation."""

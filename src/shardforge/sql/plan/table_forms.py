@@ -44,8 +44,18 @@ def codec_of(table: Table) -> RowCodec:
     """The codec of a table's rows."""
     forms = _forms_of(table)
     if forms.codec is None:
-        forms.codec = RowCodec(table.layouts, missing_values(table))
+        missing = tuple([(one.id, one.type_oid, one.missing) for one in table.columns if one.missing is not None])
+        same = _codec_for(table.layouts, missing)
+        if not same:
+            same.append(RowCodec(table.layouts, missing_values(table)))
+        forms.codec = same[0]
     return forms.codec
+
+
+@lru_cache(maxsize=_TABLES_MAX)
+def _codec_for(layouts: object, missing: object) -> list[RowCodec]:
+    """The place of the one codec of all tables that store their rows alike, as those of tenants do."""
+    return []
 
 
 def space_of(table: Table, index: Index) -> IndexSpace:

@@ -19,6 +19,7 @@ _CHANGED_SHARE: Final = 0.1
 _TINY: Final = 200
 """The values of a table with fewer rows change no plan."""
 _FACTOR: Final = 2.0
+_TENANT_FACTOR: Final = 4.0
 _SHARE_NOISE: Final = 0.01
 _SHIFT: Final = 0.15
 _OFF: Final = ("false", "off", "no", "f", "n", "0")
@@ -97,6 +98,33 @@ def outdates_plans(old: TableStatistics | None, new: TableStatistics | None) -> 
         return new.rows >= _TINY and (old is None or has_doubled(old.rows, new.rows))
     resized = has_doubled(old.rows, new.rows) or has_doubled(new.rows, old.rows)
     return resized or (new.rows >= _TINY and _indexes_differ(old, new))
+
+
+def are_alike(table: Table, known: TableStatistics | None, other: Table, found: TableStatistics | None) -> bool:
+    """Whether a plan for one table suits another of the same definition.
+
+    The limits are wider than those of `outdates_plans`, so that tenants of all sizes need few plans.
+    """
+    rows = table.row_estimate if known is None else known.rows
+    own = other.row_estimate if found is None else found.rows
+    if max(rows, own) < _TINY:  # without rows to count, the planner expects that a load may have brought many
+        return (rows > 0) == (own > 0)
+    if min(rows, own) <= 0 or _are_far(rows, own) or (known is None) != (found is None):
+        return False
+    if known is None or found is None:
+        return True
+    for index, partner in zip(table.indexes, other.indexes, strict=True):
+        one, two = known.indexes.get(index.id), found.indexes.get(partner.id)
+        if one is None or two is None:
+            if one is not two:
+                return False
+        elif _shares_differ(one.share, two.share) or any(map(_are_far, one.distinct, two.distinct)):
+            return False
+    return True
+
+
+def _are_far(one: float, other: float) -> bool:
+    return max(one, other) > _TENANT_FACTOR * min(one, other)
 
 
 def _indexes_differ(old: TableStatistics, new: TableStatistics) -> bool:

@@ -31,6 +31,7 @@ Row = tuple[Any, ...]
 Encoder = Callable[[Sequence[Any]], bytes]
 Decoder = Callable[[bytes], Row]
 
+_READERS_KEPT: Final = 32
 LAYOUTS_MAX: Final = 1 << 16
 _LAYOUT: Final = struct.Struct("<H")
 
@@ -331,7 +332,7 @@ class RowCodec:
     default is None.
     """
 
-    __slots__ = ("_constants", "_layouts", "decode", "encode")
+    __slots__ = ("_constants", "_decoders", "_layouts", "_readers", "decode", "encode")
 
     encode: Encoder
     """Values of the newest layout, in its order -> bytes."""
@@ -341,6 +342,9 @@ class RowCodec:
     def __init__(self, layouts: Sequence[Columns], missing: Mapping[int, Any] | None = None) -> None:
         assert 0 < len(layouts) <= LAYOUTS_MAX, "a table has a layout"
         self._layouts = [_layout(number, columns) for number, columns in enumerate(layouts)]
+        self._readers: dict[tuple[int, ...], FieldReader] = {}
+        self._decoders: dict[tuple[int, ...], Decoder] = {}
+        """Both are by their positions, because many plans read the same columns."""
         absent = missing or {}
         self._constants = [absent.get(column_id) for column_id, _ in layouts[-1]]
         self.encode = _RowEncoder(self._layouts[-1], {place: place for place in range(len(layouts[-1]))}).encode
@@ -356,7 +360,13 @@ class RowCodec:
 
         Raises: StorageError XX001 from the decoder, for bytes that are no row of this table.
         """
-        return self.reader(positions).decode if COMPILED else self.plain_decoder(positions)
+        key = tuple(positions)
+        found = self._decoders.get(key)
+        if found is None:
+            found = self.reader(positions).decode if COMPILED else self.plain_decoder(positions)
+            if len(self._decoders) < _READERS_KEPT:
+                self._decoders[key] = found
+        return found
 
     def patcher(self, sources: Mapping[int, int], required: Sequence[int]) -> RowPatcher:
         """A patcher of the columns at some positions. `sources` gives the place of each one's new value.
@@ -367,8 +377,14 @@ class RowCodec:
 
     def reader(self, positions: Sequence[int]) -> FieldReader:
         """The reader of the columns at `positions`, among which `fields.KEY` and `fields.ROW` may stand."""
-        wanted, constants = self._wanted(positions)
-        return FieldReader([layout.columns for layout in self._layouts], wanted, constants)
+        key = tuple(positions)
+        found = self._readers.get(key)
+        if found is None:
+            wanted, constants = self._wanted(positions)
+            found = FieldReader([layout.columns for layout in self._layouts], wanted, constants)
+            if len(self._readers) < _READERS_KEPT:
+                self._readers[key] = found
+        return found
 
     def _wanted(self, positions: Sequence[int]) -> tuple[list[int], list[Any]]:
         """The ids of some columns, and their values in rows that lack them."""

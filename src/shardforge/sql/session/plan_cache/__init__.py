@@ -9,6 +9,7 @@ The package `preparing` makes what is kept here.
     tables_used    the tables that a statement must lock
     route          what a plan keeps in order to run at the leader of a shard
     confinement    whether one value of the shard key confines a query
+    tenants/       copies of one plan for tables of the same definitions
     fingerprint    a number for a plan, which is the same in every process
 
 Invariant: a plan runs only while its `dependencies` hold in the catalog of the session that runs it. That may be a

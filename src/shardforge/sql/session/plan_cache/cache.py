@@ -6,8 +6,11 @@ from collections import OrderedDict
 from typing import Any, Final, Generic, TypeVar
 
 from shardforge.scheduler.waiting import Signal
+from shardforge.sql.catalog.snapshot import StoredRelation
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import Form
+from shardforge.sql.session.plan_cache.tenants.models import Models
+from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 
 T = TypeVar("T")
 
@@ -49,7 +52,7 @@ class Recent(Generic[T]):
 class PlanCache:
     """A key has no version of the catalog. So a plan that is outdated stays until its successor takes its place."""
 
-    def __init__(self, size_max: int) -> None:
+    def __init__(self, size_max: int, copies_max: int = 0) -> None:
         self.size_max = size_max
         self.plans: Recent[Prepared] = Recent(size_max)
         """By their texts."""
@@ -57,5 +60,18 @@ class PlanCache:
         """By their templates."""
         self.commands: Recent[Prepared] = Recent(min(size_max, COMMANDS_MAX))
         """BEGIN, SET and their like. They are apart, so that ever new values and names push no plan out."""
+        self.models = Models(size_max)
+        """The plans and forms once more, as other tenants look for them."""
+        self.copies: Recent[Prepared | Form] = Recent(copies_max)
+        """Models that are bound to one tenant's tables. They are apart, so that many tenants push no plan out."""
+        self._shapes: Recent[tuple[StoredRelation, Shape | None]] = Recent(copies_max)
         self.under_way: dict[object, Signal] = {}
         """The keys whose plans are being made."""
+
+    def shape_of(self, relation: StoredRelation, schema: str) -> Shape | None:
+        """The shape of a relation, which is worked out once for each of its descriptors."""
+        known = self._shapes.get((relation.id, schema))
+        if known is None or known[0] is not relation:
+            known = relation, shape_of(relation, schema)
+            self._shapes.put((relation.id, schema), known)
+        return known[1]

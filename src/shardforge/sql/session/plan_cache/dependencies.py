@@ -61,10 +61,14 @@ class Dependencies:
             return True
         return any(catalog.relation_in(temporary, name) is not None for name in self.names)
 
+    def has_same_sets(self, catalog: CatalogSnapshot) -> bool:
+        """Whether the parts of the catalog on which every plan depends are the same."""
+        return all(getattr(catalog, name) is known for name, known in zip(_WHOLE, self._sets, strict=True))
+
     def _has_same_definitions(self, catalog: CatalogSnapshot) -> bool:
         return (
             self.complete
-            and all(getattr(catalog, name) is known for name, known in zip(_WHOLE, self._sets, strict=True))
+            and self.has_same_sets(catalog)
             and all(MAP_OF[name](catalog).get(key) is known for (name, key), known in self.entries.items())
             and all(MAP_OF[name](catalog) == known for name, known in self.listed.items())
         )

@@ -133,9 +133,25 @@ class Form:
 
     def add(self, lifted: Lifted, plan: TemplatePlan) -> None:
         """Keep the plan that was made for these values, in the place of any that was meant for them."""
+        self._put(self._key(lifted.values), self._sizes(lifted), plan)
+
+    def with_only(self, lifted: Lifted, plan: TemplatePlan) -> Form:
+        """A form that has one plan of this one."""
+        made = Form(self.kept, plan.prepared.dependencies, self.limits)
+        made.add(lifted, plan)
+        return made
+
+    def add_copy(self, model: Form, copy: Prepared) -> TemplatePlan:
+        """Keep a copy of the only plan of another form. It suits the same values."""
+        key = next(iter(model.plans))
+        sizes, known = model.plans[key][0]
+        plan = TemplatePlan(copy, known.conversions, known.derived)
+        self._put(key, sizes, plan)
+        return plan
+
+    def _put(self, key: tuple[Value, ...], sizes: list[int], plan: TemplatePlan) -> None:
         if sum(map(len, self.plans.values())) >= _VARIANTS_MAX:
             self.plans.clear()
-        key, sizes = self._key(lifted.values), self._sizes(lifted)
         others = [known for known in self.plans.get(key, []) if not _are_near(known[0], sizes)]
         self.plans[key] = [(sizes, plan), *others]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Final
 
 from shardforge.scheduler.yielding import takes_long
@@ -13,7 +14,8 @@ from shardforge.sql.parse.repetitions import with_usual_counts
 from shardforge.sql.parse.statements import LONG_TEXT, Statement
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.preparing import named_commands, values_plans
+from shardforge.sql.session.preparing import named_commands, tenant_plans, values_plans
+from shardforge.sql.session.settings.names import Names
 from shardforge.sql.session.state import SessionState
 
 _CURSOR_NAME: Final = re.compile(r'\Adeclare\s+(?:"[^"]*"|\w+)(?=\s)', re.IGNORECASE | re.ASCII)
@@ -96,7 +98,21 @@ def _find(session: SessionState, request: Request) -> Prepared | None:
             return command
     names = session.names()
     found = None if names.shared is None else _find_in(session, request, names.shared.scope)
-    return found or _find_in(session, request, names.scope)
+    return found or _find_in(session, request, names.scope) or _find_copy(session, request, names.shared or names)
+
+
+def _find_copy(session: SessionState, request: Request, names: Names) -> Prepared | None:
+    """Return the statement with a copy of another tenant's plan."""
+    text = request.text
+    if len(text) > tenant_plans.TEXT_MAX:
+        return None
+    lifted = request.lifted(session, names.scope)
+    if lifted is not None:
+        plan = tenant_plans.find_for_template(session, partial(request.template_key, lifted), lifted)
+        if plan is not None:
+            return plan.with_values(text, request.types, lifted, session.settings)
+    known = tenant_plans.find_for_text(session, request.text_key)
+    return None if known is None else known.for_statement(Statement(known.node, text), None)
 
 
 def _find_command(session: SessionState, request: Request) -> Prepared | None:

@@ -29,6 +29,7 @@ from shardforge.sql.plan.constants import constant_calls
 from shardforge.sql.plan.paths.indexed import needed_literals
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
+from shardforge.sql.session.preparing import tenant_plans
 from shardforge.sql.session.preparing.list_parameters import counted_from_end, with_arrays
 from shardforge.sql.session.preparing.literal_nodes import LiteralNodes
 from shardforge.sql.session.preparing.lookup import Request
@@ -100,6 +101,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
         forms.put(key, form)
     plan.prepared.part = request.part
     form.add(lifted, plan)
+    tenant_plans.offer(session, key, request.text, plan.prepared, form.with_only(lifted, plan))
     return plan
 
 

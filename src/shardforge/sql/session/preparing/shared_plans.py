@@ -19,7 +19,7 @@ from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.preparing import named_commands, parameterize, values_plans
+from shardforge.sql.session.preparing import named_commands, parameterize, tenant_plans, values_plans
 from shardforge.sql.session.preparing.lookup import Request, find, keep_command
 from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.statements import carried_query, is_planned, prepare_statement
@@ -167,7 +167,9 @@ def _plan_and_store(
     if prepared is None:
         prepared = prepare_statement(statement, request.types, catalog, session.settings, path)
         prepared.part = request.part
-        session.instance.plans.plans.put(request.text_key(catalog.dependencies.scope), prepared)
+        key = request.text_key(catalog.dependencies.scope)
+        session.instance.plans.plans.put(key, prepared)
+        tenant_plans.offer(session, key, request.text, prepared)
     return prepared
 
 

@@ -66,6 +66,12 @@ _ONLY_KEPT: Final = frozenset({*_MODE_DEFAULTS.values(), "application_name", *ig
 """No attribute of `Settings` follows these, and no name, plan or format depends on them."""
 
 
+def without_tenant(binding: tuple[str, ...]) -> tuple[str, ...]:
+    """A `Settings.binding` without the user and the search path."""
+    at = 1 + _BINDING.index("search_path")
+    return binding[1:at] + binding[at + 1 :]
+
+
 class Settings:
     """Values by lower-case name; the hot ones are attributes, kept in step.
 

@@ -1,0 +1,193 @@
+"""Gives a plan other tables of the same definitions, without binding or planning it again. PURE.
+
+A `Rebinder` walks the plan once, and notes which of its nodes lead to those tables. Each copy makes only these nodes
+anew, and shares all others.
+
+The walk fails closed. It knows descriptors, and the few fields that hold an oid or a schema's name. It raises
+`NotRebindableError` for such a value anywhere else, and for any object that it cannot look into. So a new kind of node
+or a new field can cost a shared plan, but it cannot lead to another table's rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from typing import Any, Final, NamedTuple
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tables import NEXTVAL
+from shardforge.sql.catalog.descriptors import ForeignKey, Index, IndexColumn, Table
+from shardforge.sql.catalog.statistics import DatabaseStatistics
+from shardforge.sql.plan.constants import GivenConstants
+from shardforge.sql.plan.estimate import Estimates
+from shardforge.sql.plan.table_changes import TableChange
+from shardforge.sql.types import oids
+from shardforge.sql.types.values import Array
+from shardforge.storage.rows.rowcodec import RowCodec
+
+_KEPT: Final = -1
+"""In the place of a slot: all copies share the value."""
+_WITHOUT_TABLES: Final = (type(None), float, bytes, Enum, IndexColumn, GivenConstants, RowCodec)
+_BY_INDEX_OID: Final = ("index_expressions", "index_predicates", "assumed")
+"""The fields that are mappings with the oids of indexes as their keys."""
+
+
+class NotRebindableError(Exception):
+    """A plan has a part that is not known to suit other tables."""
+
+
+class Counterparts(NamedTuple):
+    """What takes the place of a plan's tables. The keys are the plan's own oids."""
+
+    tables: Mapping[int, Table]
+    oids: Mapping[int, int]
+    schema: str
+    statistics: DatabaseStatistics
+
+
+class _Step(NamedTuple):
+    """Makes one changed node from its parts, of which `holes` says which come from other slots."""
+
+    slot: int
+    make: Callable[[Any], object]
+    parts: Any
+    holes: list[tuple[Any, int]]
+
+
+class Rebinder:
+    """Makes copies of one plan for other tables."""
+
+    def __init__(
+        self, plan: object, replaced: Iterable[Table], kept: Iterable[Table], numbers: Collection[int], schema: str
+    ) -> None:
+        """`numbers` are all oids and storage numbers of the `replaced` tables, and `schema` is where these lie."""
+        self._plan = plan
+        """A plan, or any nodes of one. It is kept so that no other object gets the id() of a part."""
+        self._numbers = numbers
+        self._schema = schema
+        self._slots = 0
+        self._given: list[tuple[int, Callable[[Counterparts], object]]] = []
+        self._steps: list[_Step] = []
+        self._lists: list[tuple[int, list[Any]]] = []
+        self._seen: dict[object, int] = {}
+        """The slots of the objects that were met, by their id(). The planner copies foreign keys: those go by value."""
+        self._places: dict[object, Callable[[Counterparts], object]] = {}
+        self.changes_anything = False
+        for table in kept:
+            self._seen.update(dict.fromkeys([id(table), *map(id, table.indexes), *table.foreign_keys], _KEPT))
+        for table in replaced:
+            self._note(table)
+        self._root = self._walk(plan)
+        for slot, items in self._lists:  # they come last, because they may lead back to their owners
+            self._steps.append(_Step(slot, list, list(items), self._holes(enumerate(items))))
+        self._seen, self._places = {}, {}
+
+    def copy_for(self, own: Counterparts) -> Any:
+        """The plan as it would have been made for these tables."""
+        made: list[Any] = [None] * self._slots
+        for slot, find in self._given:
+            made[slot] = find(own)
+        for slot, _ in self._lists:
+            made[slot] = []
+        for slot, make, shared, holes in self._steps:
+            parts = shared.copy()
+            for place, source in holes:
+                parts[place] = made[source]
+            if make is list:
+                made[slot] += parts
+            else:
+                made[slot] = make(parts)
+        return self._plan if self._root == _KEPT else made[self._root]
+
+    def _note(self, table: Table) -> None:
+        oid = table.id
+        self._places[id(table)] = lambda own: own.tables[oid]
+        for place, index in enumerate(table.indexes):
+            self._places[id(index)] = _part(oid, "indexes", place)
+        for place, key in enumerate(table.foreign_keys):
+            self._places[key] = _part(oid, "foreign_keys", place)
+
+    def _new_slot(self) -> int:
+        self._slots += 1
+        return self._slots - 1
+
+    def _found_by(self, find: Callable[[Counterparts], object], *, is_change: bool = True) -> int:
+        self.changes_anything |= is_change
+        self._given.append((slot := self._new_slot(), find))
+        return slot
+
+    def _made(self, make: Callable[[Any], object], parts: Any, holes: list[tuple[Any, int]]) -> int:
+        holes = [hole for hole in holes if hole[1] != _KEPT]
+        if not holes:
+            return _KEPT
+        self._steps.append(_Step(slot := self._new_slot(), make, parts, holes))
+        return slot
+
+    def _holes(self, parts: Iterable[tuple[Any, object]]) -> list[tuple[Any, int]]:
+        return [(place, slot) for place, part in parts if (slot := self._walk(part)) != _KEPT]
+
+    def _walk(self, value: Any) -> int:
+        """The slot that will hold the value's counterpart."""
+        if isinstance(value, (int, str)):
+            if value in self._numbers or (value and value == self._schema):
+                raise NotRebindableError
+            return _KEPT
+        if isinstance(value, _WITHOUT_TABLES):
+            return _KEPT
+        key = value if isinstance(value, ForeignKey) else id(value)
+        if key not in self._seen:
+            yield_point()
+            self._seen[key] = self._found_by(self._places[key]) if key in self._places else self._look_into(value)
+        return self._seen[key]
+
+    def _look_into(self, value: Any) -> int:
+        kind: Any = type(value)
+        if kind is tuple or kind is frozenset:
+            items = list(value)
+            return self._made(kind, items, self._holes(enumerate(items)))
+        if isinstance(value, tuple) and hasattr(kind, "_make"):
+            return self._made(kind._make, list(value), self._holes(enumerate(value)))
+        if kind is dict:
+            self._holes(enumerate(value))
+            return self._made(dict, value, self._holes(value.items()))
+        if kind is list:
+            self._lists.append((slot := self._new_slot(), value))
+            return slot
+        if kind is Estimates:
+            return self._found_by(lambda own: value.for_tables(own.tables, own.statistics), is_change=False)
+        if kind is tree.Const:
+            return self._constant(value)
+        if isinstance(value, (Table, Index)) or not is_dataclass(value) or not all(one.init for one in fields(value)):
+            raise NotRebindableError
+        parts = {one.name: getattr(value, one.name) for one in fields(value)}
+        holes = [(name, self._field(value, name, part)) for name, part in parts.items()]
+        return self._made(lambda given: kind(**given), parts, holes)
+
+    def _constant(self, constant: tree.Const) -> int:
+        values = constant.value.elements if isinstance(constant.value, Array) else [constant.value]
+        if any(isinstance(one, int) and one in self._numbers for one in values):
+            raise NotRebindableError
+        return self._walk(constant.type)
+
+    def _field(self, node: object, name: str, value: Any) -> int:
+        if name == "table" and isinstance(node, tree.OutputColumn):
+            return self._oid(value)
+        if name == "schema" and isinstance(node, TableChange) and value == self._schema:
+            return self._found_by(lambda own: own.schema)
+        if name in _BY_INDEX_OID and isinstance(value, dict):
+            pairs = [self._made(tuple, [k, v], [(0, self._oid(k)), (1, self._walk(v))]) for k, v in value.items()]
+            return self._made(dict, list(value.items()), list(enumerate(pairs)))
+        if name == "args" and isinstance(node, tree.Call) and node.proc == NEXTVAL and isinstance(value[0], tree.Const):
+            oid = value[0].value
+            sequence = self._made(lambda parts: tree.Const(parts[0], oids.REGCLASS), [oid], [(0, self._oid(oid))])
+            return self._made(tuple, list(value), [(0, sequence), *self._holes(enumerate(value[1:], 1))])
+        return self._walk(value)
+
+    def _oid(self, oid: int) -> int:
+        return self._found_by(lambda own: own.oids[oid]) if oid in self._numbers else _KEPT
+
+
+def _part(oid: int, field: str, place: int) -> Callable[[Counterparts], object]:
+    return lambda own: getattr(own.tables[oid], field)[place]

@@ -1,0 +1,240 @@
+"""Repeats the look-ups of a model in the catalog for another tenant, and pairs the answers.
+
+A plan follows from its text, its settings and the catalog's answers. So it suits another tenant if each look-up, asked
+with that tenant's names and oids, gives:
+
+- nothing, where the model got nothing;
+- a relation of the same shape, where the model got one of its own schema;
+- else the very same object, which must have nothing to do with either schema.
+
+Each oid of the model has to find exactly one partner, and no two the same. Any other look-up ends the attempt.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Database, Role, Schema, Sequence, Table, View
+from shardforge.sql.catalog.named_objects import NamedObjects
+from shardforge.sql.catalog.policies import limited_by, policies_for
+from shardforge.sql.catalog.replication.publishing import publications, published, refusals
+from shardforge.sql.catalog.routines import Known
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.plan.rebinding import NotRebindableError
+from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
+from shardforge.sql.session.plan_cache.tenants.mentions import mentions
+from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
+from shardforge.sql.statistics.differences import are_alike, outdates_plans
+from shardforge.sql.types import oids
+
+ShapeOf: TypeAlias = Callable[[StoredRelation, str], Shape | None]
+
+_BY_SCHEMA_AND_NAME: Final = ("_by_name", "user_types._named")
+_BY_OID: Final = ("_schemas", "_relations", "_indexes", "_row_types", "user_types._by_id", "user_types._committed")
+_OF_ALL_TENANTS: Final = ("_role", "_database", "routines.")
+"""The beginnings of the names of the maps whose keys are the same for all tenants."""
+_NUMBERED_TYPES: Final = (oids.REGCLASS, oids.REGTYPE, oids.REGNAMESPACE)
+_QUOTED_NUMBER: Final = re.compile(r"'(\d{1,10})'")
+
+
+class Match(NamedTuple):
+    """A tenant's partners for the tables and the oids of a model, and the look-ups that found them."""
+
+    tables: dict[int, Table]
+    oids: dict[int, int]
+    dependencies: Dependencies
+
+
+class Pattern:
+    """The look-ups of a model, with one schema as its tenant's. Raises NotRebindableError if no tenant can match."""
+
+    def __init__(self, model: Dependencies, schema: str) -> None:
+        """`schema` is empty if the tenants differ only in their roles."""
+        if not model.complete or not all(name.startswith(_OF_ALL_TENANTS) for name in model.listed):
+            raise NotRebindableError
+        self._model = model
+        self._name = schema
+        found = model.entries.get(("_schema_names", schema))
+        self._schema: int = found.id if isinstance(found, Schema) else 0
+        self._shapes: dict[int, Shape] = {}
+        self._fixed: dict[int, int] = {}
+        """The oids that have to be their own partners."""
+        self.replaced: dict[int, Table] = {}
+        self.kept: dict[int, Table] = {}
+        self.numbers: set[int] = {self._schema} - {0}
+        """All numbers that may be others for another tenant."""
+        self._homes: set[int] = set()
+        """The schemas of the routines that a name could have meant."""
+        for (name, _), answer in model.entries.items():
+            if not (
+                name == "_schema_names" or name in _BY_SCHEMA_AND_NAME + _BY_OID or name.startswith(_OF_ALL_TENANTS)
+            ):
+                raise NotRebindableError
+            self._note(answer)
+        for name, listed in model.listed.items():
+            if name.startswith("routines."):
+                self._note(list(listed.values()))  # type: ignore[attr-defined]
+        self._keys = sorted(key.oid for table in (self.replaced | self.kept).values() for key in table.foreign_keys)
+
+    def _note(self, answer: object) -> None:
+        if isinstance(answer, (Table, View, Sequence)) and answer.schema_id == self._schema:
+            self._note_own(answer)
+        elif isinstance(answer, Known):
+            self._homes.add(answer.routine.schema_id)
+            self._note(answer.routine)
+        elif isinstance(answer, (list, tuple)):
+            for one in answer:
+                self._note(one)
+        elif isinstance(answer, Schema):
+            if answer.id != self._schema:
+                self._fixed[answer.id] = answer.id
+        elif isinstance(answer, msgspec.Struct) and not isinstance(answer, (Role, Database)):
+            self._note_common(answer)
+        elif answer is not None and not isinstance(answer, (int, Role, Database)):
+            raise NotRebindableError
+
+    def _note_own(self, relation: StoredRelation) -> None:
+        shape = self._shapes.get(relation.id) or shape_of(relation, self._name)
+        if shape is None:
+            raise NotRebindableError
+        self._shapes[relation.id] = shape
+        self.numbers.update(shape.oids)
+        if isinstance(relation, Table):
+            self.replaced[relation.id] = relation
+            stored = [relation.storage_id, *(index.number for index in relation.indexes)]
+            self.numbers.update(number for number in stored if number >= FIRST_USER_OID)
+
+    def _note_common(self, descriptor: Any) -> None:
+        """An object that all tenants share must not lead to one of them."""
+        fixed = [getattr(descriptor, "id", 0)]
+        if isinstance(descriptor, Table):
+            self.kept[descriptor.id] = descriptor
+            fixed += [key.target for key in descriptor.foreign_keys]
+        if self._name:
+            if getattr(descriptor, "schema_id", None) == self._schema:
+                raise NotRebindableError
+            for value in _values_in(msgspec.to_builtins(descriptor)):
+                if isinstance(value, str):
+                    if mentions(value, self._name) or "::reg" in value.replace("'::regclass)", ""):
+                        raise NotRebindableError
+                    fixed += map(int, _QUOTED_NUMBER.findall(value))
+                elif value in _NUMBERED_TYPES:
+                    raise NotRebindableError
+        self._fixed.update({oid: oid for oid in fixed})
+
+    def match(self, catalog: CatalogSnapshot, scope: tuple[object, ...], schema: str, shapes: ShapeOf) -> Match | None:
+        """Pair the model's objects with those of the tenant that has this schema. None: the model does not suit it."""
+        model, own = self._model, catalog.schema_by_name(schema) if schema else None
+        if not model.has_same_sets(catalog) or (self._schema and own is None):
+            return None
+        made = Match({}, dict(self._fixed), Dependencies(catalog, scope))
+        if own is not None and self._schema:
+            homes = (self._schema, own.id)
+            if not self._homes.isdisjoint(homes) or not _homes_of(catalog.objects).isdisjoint(homes):
+                return None
+            if catalog.extensions.inside(homes):
+                return None
+            made.oids[self._schema] = own.id
+        for name, listed in model.listed.items():
+            now = made.dependencies.listed[name] = MAP_OF[name](catalog)
+            if now is not listed and now != listed:
+                return None
+        for (name, key), known in model.entries.items():
+            own_key = self._own_key(catalog, name, key, known, schema, made)
+            answer = made.dependencies.entries[name, own_key] = MAP_OF[name](catalog).get(own_key)
+            if not self._pair(known, answer, schema, shapes, made):
+                return None
+        made.dependencies.names = model.names
+        keys = [made.oids.get(oid, oid) for oid in self._keys]  # their actions run in the order of their oids
+        if len(set(made.oids.values())) < len(made.oids) or keys != sorted(keys):
+            return None
+        return made if self._has_like_statistics(catalog, made) and self._is_published_alike(catalog, made) else None
+
+    def _own_key(self, catalog: CatalogSnapshot, name: str, key: Any, known: object, schema: str, made: Match) -> Any:
+        if name == "_schema_names":
+            return schema if key == self._name else key
+        if name in _BY_SCHEMA_AND_NAME:
+            return made.oids.get(key[0], key[0]), key[1]
+        if name not in _BY_OID:
+            return key
+        if isinstance(known, Sequence) and known.identity and known.owned_by and known.owned_by[0] in made.tables:
+            own = catalog.identity_sequence(made.oids[known.owned_by[0]], known.owned_by[1])
+            return 0 if own is None else own.id
+        return made.oids.get(key, key)
+
+    def _pair(self, known: Any, answer: Any, schema: str, shapes: ShapeOf, made: Match) -> bool:
+        if isinstance(known, Schema):
+            return (
+                isinstance(answer, Schema) and made.oids[known.id] == answer.id and answer.name in (known.name, schema)
+            )
+        if not isinstance(known, (Table, View, Sequence)) or known.id not in self._shapes:
+            return answer is known
+        if type(answer) is not type(known) or answer.schema_id != made.oids[self._schema]:
+            return False
+        if known.id in made.tables:
+            return made.tables[known.id] is answer
+        wanted, shape = self._shapes[known.id], shapes(answer, schema)
+        if shape is None or shape.digest != wanted.digest:
+            return False
+        if isinstance(answer, Table):
+            made.tables[known.id] = answer
+        partner = made.oids.setdefault
+        return all(partner(oid, own) == own for oid, own in zip(wanted.oids, shape.oids, strict=True))
+
+    def _has_like_statistics(self, catalog: CatalogSnapshot, made: Match) -> bool:
+        for table, known in self._model.statistics.values():
+            own = made.tables.get(table.id, table)
+            found = catalog.statistics_of(own)
+            made.dependencies.statistics[own.id] = own, found
+            if outdates_plans(known, found) if own is table else not are_alike(table, known, own, found):
+                return False
+        return True
+
+    def _is_published_alike(self, catalog: CatalogSnapshot, made: Match) -> bool:
+        every = publications(catalog)
+        for oid, own in made.tables.items() if every else ():
+            table = self.replaced[oid]
+            if any(published(catalog, one, table) != published(catalog, one, own) for one in every):
+                return False
+            if refusals(catalog, table) or refusals(catalog, own):
+                return False
+        return True
+
+
+def applying_policies(catalog: CatalogSnapshot, read: Dependencies, user: Callable[[], Role]) -> list[object]:
+    """For each table with row security that a plan has read, and each role that it is read as: the policies that hold.
+
+    The plan's conditions are those of these policies. So a model and its copy need the same list.
+    """
+    answers = read.entries.values()
+    tables = {one.id: one for one in answers if isinstance(one, Table) and one.row_security}
+    if not tables:
+        return []
+    owners = dict.fromkeys(one.owner for one in answers if isinstance(one, View))
+    roles = [user(), *map(catalog.role_by_id, owners)]
+    found: list[object] = []
+    for table in tables.values():
+        for role in roles:
+            access = limited_by(catalog, table, role)
+            groups = [] if access is None else [g for command in "rawd" for g in policies_for(table, access, command)]
+            found.append([[policy.name for policy in group] for group in groups])
+    return found
+
+
+@lru_cache(maxsize=8)
+def _homes_of(objects: NamedObjects) -> frozenset[int]:
+    """The schemas with collations, dictionaries and the like. Nothing records which of those a plan has looked for."""
+    return frozenset(one.schema_id for one in objects)
+
+
+def _values_in(value: Any) -> Iterator[object]:
+    if isinstance(value, (dict, list, tuple)):
+        for part in value.values() if isinstance(value, dict) else value:
+            yield from _values_in(part)
+    else:
+        yield value

@@ -1,0 +1,129 @@
+"""The shape of a relation: its definition without its identity. PURE.
+
+This file lists the fields that may differ between two relations of one shape. All others must be equal, also those
+that a later release adds.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Sequence, Table, View
+from shardforge.sql.catalog.sharing.libraries import is_unchecked
+from shardforge.sql.catalog.snapshot import StoredRelation
+from shardforge.sql.session.plan_cache.tenants.mentions import stored_pieces
+
+_READ_WHEN_RUN: Final = ("acl", "comment", "version")
+_OF_TABLES: Final = (
+    *("owner", "column_acls", "column_comments", "constraint_comments", "row_estimate"),
+    *("storage_id", "epoch", "truncated_epoch", "written_epoch", "readable_from"),
+)
+
+
+class Shape(NamedTuple):
+    """Two relations with the same `digest` have their `oids` for the same parts, in the same order."""
+
+    digest: bytes
+    oids: tuple[int, ...]
+
+
+def shape_of(relation: StoredRelation, schema: str) -> Shape | None:
+    """The shape of a relation in the schema of this name. None: its plans are its own."""
+    if relation.temporary_session or (not isinstance(relation, Sequence) and relation.rules):
+        return None
+    blanks = _Blanks(schema)
+    if isinstance(relation, Table):
+        family = (relation.partitioning, relation.bound, relation.inheritance, relation.query)
+        if any(part is not None for part in family) or is_unchecked(relation):
+            return None
+        blank = blanks.table(relation)
+    elif isinstance(relation, View):
+        blank = blanks.view(relation)
+    else:
+        blank = blanks.sequence(relation)
+    encoded = msgspec.msgpack.encode((type(relation).__name__, blank))
+    return Shape(blake2b(encoded, digest_size=32).digest(), tuple(blanks.oids)) if blanks.is_known else None
+
+
+class _Blanks:
+    """Makes copies of descriptors without their oids and their schema's name, and collects the oids."""
+
+    def __init__(self, schema: str) -> None:
+        self._schema = schema
+        self.oids: list[int] = []
+        self.is_known = True
+
+    def table(self, table: Table) -> Any:
+        return self._without(
+            table,
+            ("id", "schema_id", "type_oid", "array_type_oid", "referenced_by"),
+            (*_READ_WHEN_RUN, *_OF_TABLES),
+            columns=self._columns(table),
+            indexes=[self._index(index) for index in table.indexes],
+            checks=[self._without(one, ("oid",), expression=self._text(one.expression)) for one in table.checks],
+            foreign_keys=[self._without(key, ("oid", "target")) for key in table.foreign_keys],
+            triggers=self._triggers(table),
+            policies=[self._policy(policy) for policy in table.policies],
+        )
+
+    def view(self, view: View, *ignored: str) -> Any:
+        """Its owner stays, because that role's rights and policies hold inside it."""
+        return self._without(
+            view,
+            ("id", "schema_id", "type_oid", "array_type_oid"),
+            (*_READ_WHEN_RUN, "column_acls", "column_comments", "depends_on", "depends_on_columns", *ignored),
+            columns=self._columns(view),
+            query=self._text(view.query),
+            search_path=[None if name == self._schema else name for name in view.search_path],
+            triggers=self._triggers(view),
+        )
+
+    def sequence(self, sequence: Sequence) -> Any:
+        """A plan holds nothing of a sequence but its oid."""
+        return self._without(sequence, ("id", "schema_id"), (*_READ_WHEN_RUN, "owner", "storage_id", "owned_by"))
+
+    def _columns(self, relation: Table | View) -> list[Any]:
+        return [
+            self._without(column, (), default=self._text(column.default), generated=self._text(column.generated))
+            for column in relation.columns
+        ]
+
+    def _index(self, index: Any) -> Any:
+        parts = [self._without(part, (), expression=self._text(part.expression)) for part in index.columns]
+        predicate = self._text(index.predicate)
+        return self._without(index, ("id", "constraint_oid"), ("number", "comment"), columns=parts, predicate=predicate)
+
+    def _triggers(self, relation: Table | View) -> list[Any]:
+        """A trigger's function and its arguments are taken from the table's own descriptor when it fires."""
+        return [
+            self._without(one, ("oid",), ("routine", "arguments", "comment"), condition=self._text(one.condition))
+            for one in relation.triggers
+        ]
+
+    def _policy(self, policy: Any) -> Any:
+        """Its roles may differ: `matching` compares which policies apply."""
+        using, check = (query and self.view(query, "owner") for query in (policy.using, policy.check))
+        return self._without(policy, ("oid",), ("roles", "comment"), using=using, check=check)
+
+    def _without(self, descriptor: Any, oids: tuple[str, ...], ignored: tuple[str, ...] = (), **parts: object) -> Any:
+        for name in oids:
+            value = getattr(descriptor, name)
+            parts[name] = [self._oid(one) for one in value] if isinstance(value, tuple) else self._oid(value)
+        return replace(descriptor, **dict.fromkeys(ignored), **parts)
+
+    def _oid(self, oid: int) -> int | None:
+        if oid < FIRST_USER_OID:
+            return oid
+        self.oids.append(oid)
+        return None
+
+    def _text(self, text: str | None) -> list[object] | None:
+        if text is None:
+            return None
+        pieces = list(stored_pieces(text, self._schema))
+        self.is_known &= None not in pieces
+        return [self._oid(piece) if isinstance(piece, int) else piece for piece in pieces]

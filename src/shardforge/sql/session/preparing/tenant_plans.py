@@ -1,0 +1,179 @@
+"""Offers new plans to other tenants, and gives a tenant a copy of such a plan (`plan_cache.tenants`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
+from shardforge.sql.execute import Executable
+from shardforge.sql.parse import Statement
+from shardforge.sql.parse.list_lengths import Lifted
+from shardforge.sql.parse.statements import LONG_TEXT
+from shardforge.sql.plan.rebinding import Counterparts
+from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.tables_used import TableUse
+from shardforge.sql.session.plan_cache.templates import Form, TemplatePlan
+from shardforge.sql.session.plan_cache.tenants.matching import Match, applying_policies
+from shardforge.sql.session.plan_cache.tenants.mentions import is_tenant, without_qualifier
+from shardforge.sql.session.plan_cache.tenants.models import Model
+from shardforge.sql.session.settings.names import Names
+from shardforge.sql.session.settings.values import without_tenant
+from shardforge.sql.session.state import SessionState
+
+TEXT_MAX: Final = LONG_TEXT
+"""The plan of a longer text is freed little by little, which a model would undo."""
+
+
+class _Family(NamedTuple):
+    """A statement without its tenant."""
+
+    key: object
+    qualifier: str
+    pieces: tuple[str, ...]
+
+
+def _family(key: tuple[object, ...], names: Names, settings: tuple[str, ...]) -> _Family:
+    """`key` is a key of the plan cache, which begins with a text and ends with a scope."""
+    qualifier, pieces = without_qualifier(str(key[0]), names.catalog)
+    path = tuple([None if is_tenant(name) else name for name in names.path])
+    return _Family((pieces, *key[1:-1], names.catalog.database.id, path, without_tenant(settings)), qualifier, pieces)
+
+
+def _names_for_all(session: SessionState) -> Names | None:
+    names = session.names()
+    return names.shared or (None if any(name.startswith(TEMPORARY_PREFIX) for name in names.path) else names)
+
+
+def offer(
+    session: SessionState, key: tuple[object, ...], text: str, prepared: Prepared, form: Form | None = None
+) -> None:
+    """Make a model of a plan that is now stored under `key`. `form` has only this plan, if it is a template's."""
+    names, executable = _names_for_all(session), prepared.executable
+    if names is None or executable is None or executable.plan.failure is not None or len(text) > TEXT_MAX:
+        return
+    if prepared.dependencies.scope != names.scope or not session.is_fresh(prepared):
+        return  # the policies below must be those that it was bound with
+    family, models = _family(key, names, session.settings.binding), session.instance.plans.models
+    for known in models.of(family.key):
+        if _is_own(known, family, names) and not session.is_fresh(known.prepared):
+            models.drop(known)
+    policies = _policies(session, names.catalog, prepared.dependencies)
+    models.put(family.key, Model(prepared, form, text, names.path, family.qualifier, family.pieces, policies))
+
+
+def find_for_text(session: SessionState, key_in: Callable[[object], tuple[object, ...]]) -> Prepared | None:
+    """The tenant's copy of a plan that has the statement's own literals. It has no text and no tree."""
+    names, copies = _names_for_all(session), session.instance.plans.copies
+    if names is None:
+        return None
+    key = key_in(names.scope)
+    known = copies.get(key)
+    if isinstance(known, Prepared) and session.is_fresh(known):
+        return known
+    found = _copy_of_any(session, names, key, None)
+    if found is None:
+        return None
+    copies.put(key, found[1])
+    return found[1]
+
+
+def find_for_template(
+    session: SessionState, key_in: Callable[[object], tuple[object, ...]], lifted: Lifted
+) -> TemplatePlan | None:
+    """The tenant's copy of a template's plan for these literals."""
+    names, copies = _names_for_all(session), session.instance.plans.copies
+    if names is None:
+        return None
+    key = key_in(names.scope)
+    known = copies.get(key)
+    form = known if isinstance(known, Form) else None
+    plan = None if form is None else form.plan_for(lifted)
+    if plan is not None and session.is_fresh(plan.prepared):
+        return plan
+    found = _copy_of_any(session, names, key, lifted)
+    if found is None:
+        return None
+    model, copy = found[0].form, found[1]
+    assert model is not None, "it was found by its form"
+    if form is None or (form.kept, form.limits) != (model.kept, model.limits):
+        form = Form(model.kept, copy.dependencies, model.limits)
+        copies.put(key, form)
+    return form.add_copy(model, copy)
+
+
+def _copy_of_any(
+    session: SessionState, names: Names, key: tuple[object, ...], lifted: Lifted | None
+) -> tuple[Model, Prepared] | None:
+    family, models = _family(key, names, session.settings.binding), session.instance.plans.models
+    for model in models.of(family.key):
+        if _is_own(model, family, names):
+            continue
+        if lifted is not None and (model.form is None or model.form.plan_for(lifted) is None):
+            continue
+        schemas = _exchanged(model, family.qualifier, names.path)
+        copy = None if schemas is None else _copy(session, names, model, *schemas)
+        if copy is not None and session.is_fresh(copy):  # a temporary table may hide one of its tables
+            models.put(family.key, model)
+            session.instance.telemetry.plan_cache_copies_total += 1
+            return model, copy
+    return None
+
+
+def _is_own(model: Model, family: _Family, names: Names) -> bool:
+    return model.qualifier == family.qualifier and model.prepared.dependencies.scope == names.scope
+
+
+def _exchanged(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str, str] | None:
+    """The model's schema and the one that takes its place, everywhere. They are empty if only the roles differ."""
+    pairs = {(model.qualifier, qualifier), *zip(model.path, path, strict=True)}
+    changed = [pair for pair in pairs if pair[0] != pair[1]]
+    if not changed:
+        return "", ""
+    old, new = changed[0]
+    is_one = len(changed) == 1 and (old, old) not in pairs and (new, new) not in pairs
+    return (old, new) if is_one else None
+
+
+def _copy(session: SessionState, names: Names, model: Model, old: str, new: str) -> Prepared | None:
+    catalog, pattern = names.catalog, model.pattern(old)
+    match = None if pattern is None else pattern.match(catalog, names.scope, new, session.instance.plans.shape_of)
+    if pattern is None or match is None or _policies(session, catalog, match.dependencies) != model.policies:
+        return None
+    if model.policies:
+        match.dependencies.listed["_roles"] = MAP_OF["_roles"](catalog)
+    executable = model.prepared.executable
+    assert executable is not None, "a model has a plan"
+    if pattern.numbers:
+        rebinder = model.rebinder(old, pattern)
+        if rebinder is None:
+            return None
+        if rebinder.changes_anything:
+            plan, compiled = rebinder.copy_for(Counterparts(match.tables, match.oids, new, catalog.statistics))
+            executable = executable.for_tables(plan, compiled)
+    return _prepared(model.prepared, executable, match)
+
+
+def _prepared(model: Prepared, executable: Executable, match: Match) -> Prepared:
+    """The copy locks the tenant's own tables, and needs the rights on those."""
+    own = match.oids.get
+    return Prepared(
+        Statement({next(iter(model.node)): {}}, ""),
+        model.kind,
+        model.parameter_types,
+        executable.plan.columns,
+        executable,
+        match.dependencies,
+        model.declared_types,
+        locks=tuple(sorted([TableUse(own(oid, oid), mode, name) for oid, mode, name in model.locks])),
+        needs=tuple([need._replace(oid=own(need.oid, need.oid)) for need in model.needs]),
+        parameter_domains=model.parameter_domains,
+        reads=model.reads,
+        part=model.part,
+    )
+
+
+def _policies(session: SessionState, catalog: CatalogSnapshot, read: Dependencies) -> list[object]:
+    return applying_policies(catalog, read, partial(session.settings.acting_role, catalog))
