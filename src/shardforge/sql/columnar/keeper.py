@@ -14,12 +14,13 @@ from typing import Final
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.sources import estimated_rows
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import SHRUNK, ColumnarCopy
-from shardforge.sql.columnar.layout import number_of
+from shardforge.sql.columnar.known_tables import KnownTables
 from shardforge.sql.columnar.overlays import NotCopiedError, logged
 from shardforge.sql.columnar.table_copy import definition_of
 from shardforge.telemetry.usage import Usage
@@ -38,6 +39,8 @@ ASKED_SECONDS = 3600.0
 UNASKED_CHANGES: Final = 1000
 """A table that nobody has asked for rests when it has more changes than this between two folds."""
 _ROW_BYTES_MIN: Final = 8
+_BYTES_A_COUNT: Final = 1000
+"""The counters of all tables are read again when the data has changed by this much for each. So writes pay for it."""
 
 log = logging.getLogger("shardforge.columns")
 
@@ -58,13 +61,13 @@ class Keeper:
         self._commits = commits
         self._is_alone = catalog.coordinator.client.is_alone
         self._copy = copy
-        self._catalog = catalog
         self._coordinator = catalog.coordinator
         self._workers = workers
         self._usage = usage
         self._clock = clock
-        self._looked: dict[int, int] = {}
-        """For each table that was looked at: how many rows had been inserted by then."""
+        self._tables = KnownTables(catalog)
+        self._counted_size = 0
+        """The bytes of all replicas when the inserts of all tables were last looked through."""
         self._ahead: asyncio.Task[None] | None = None
         self._measured = (0, 0)
         """The last timestamp, and the entries applied here, when the resting tables were last measured."""
@@ -107,11 +110,7 @@ class Keeper:
         log.info("the columnar copy is given up, because %s", why)
         await self._stop_survey()
         await self._copy.close(remove=True)
-        self._looked.clear()
-
-    def _tables(self) -> dict[int, Table]:
-        databases = (self._catalog.current(database.name) for database in self._catalog.databases())
-        return {number_of(table): table for database in databases for table in database.tables() if table.indexes}
+        self._tables.forget_looks()
 
     # ---- watching --------------------------------------------------------------------------------
 
@@ -131,12 +130,11 @@ class Keeper:
 
     async def _drop_outdated(self) -> None:
         """Remove the tables that were dropped, rewritten or defined anew."""
-        if self._copy.stored:
-            tables = self._tables()
-            for number, stored in list(self._copy.stored.items()):
-                if number not in tables or definition_of(tables[number]) != stored.definition:
-                    await self._copy.drop(number)
-                    self._looked.pop(number, None)
+        for number, stored in list(self._copy.stored.items()):
+            table = self._tables.get(number)
+            if table is None or definition_of(table) != stored.definition:
+                await self._copy.drop(number)
+                self._tables.forget_look(number)
 
     async def _shrink(self) -> bool:
         """Give back the space of rows that are gone; whether the whole copy went with it."""
@@ -144,7 +142,7 @@ class Keeper:
             await self._drop_emptied()
             await self._copy.shrink()
         if not self._copy.is_open:
-            self._looked.clear()
+            self._tables.forget_looks()
         return not self._copy.is_open
 
     async def _drop_emptied(self) -> None:
@@ -155,13 +153,13 @@ class Keeper:
             return
         self._measured = state
         await self._drop_outdated()
-        for number, table in self._tables().items():
-            enough = copy.stored[number].rows // SHRUNK if number in copy.stored else 0
-            if enough and number not in copy.watched:
+        for number, stored in list(copy.stored.items()):
+            table, enough = self._tables.get(number), stored.rows // SHRUNK
+            if table is not None and enough and number not in copy.watched:
                 rows = await self._estimated_rows(table, enough)
                 if rows is not None and rows < enough and number not in copy.watched:
                     await copy.drop(number)
-                    self._looked.pop(number, None)
+                    self._tables.forget_look(number)
 
     # ---- copying ahead ---------------------------------------------------------------------------
 
@@ -181,26 +179,35 @@ class Keeper:
             return False
         size = sum(replica.machine.size_bytes for replica in self._coordinator.client.host.live)
         if self._is_alone() and size >= AHEAD_ROWS * _ROW_BYTES_MIN:
+            if abs(size - self._counted_size) >= len(self._tables.looked) * _BYTES_A_COUNT:
+                self._counted_size = size
+                self._note_grown()
             self._ahead = asyncio.create_task(self._survey(), name="columnar copy")
         return True
+
+    def _note_grown(self) -> None:
+        for number, before in list(self._tables.looked.items()):
+            table = self._tables.get(number)
+            if table is not None and abs(self._inserted(table) - before) >= AHEAD_ROWS // 2:  # pg_stat_reset lowers it
+                self._tables.forget_look(number)
+
+    def _inserted(self, table: Table) -> int:
+        counts = self._usage.counts.get(table.id)
+        return 0 if counts is None else counts.inserted
 
     async def _stop_survey(self) -> None:
         await cancel_all([self._ahead])
 
     async def _survey(self) -> None:
         """Copy the large tables that are new or have grown much, one after the other."""
-        tables = self._tables()
-        if not self._is_alone():
-            tables = {number: table for number, table in tables.items() if number in self._copy.stored}
-        self._looked = {number: count for number, count in self._looked.items() if number in tables}
-        for number, table in tables.items():
-            counts = self._usage.counts.get(table.id)
-            inserted = 0 if counts is None else counts.inserted
-            grown = abs(inserted - self._looked.get(number, -AHEAD_ROWS))  # pg_stat_reset lowers the counter
-            if table.temporary_session or grown < AHEAD_ROWS // 2:
+        tables = self._tables
+        for number in [one for one in tables.unlooked if self._is_alone() or one in self._copy.stored]:
+            await yield_now()
+            table = tables.get(number)
+            if table is None:
                 continue
-            self._looked[number] = inserted
-            if self._copy.backlog(table) is None and await self._is_large(table):
+            tables.note_look(number, self._inserted(table))
+            if not table.temporary_session and self._copy.backlog(table) is None and await self._is_large(table):
                 task = self._copy.prepare(table)
                 if task is not None:
                     await asyncio.wait([task])

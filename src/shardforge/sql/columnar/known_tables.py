@@ -1,0 +1,70 @@
+"""The tables that the columnar copy could have, by their numbers in keys. They follow the catalog's changes."""
+
+from __future__ import annotations
+
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.catalog.statistics import TablePlace
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.columnar.layout import number_of
+
+
+class KnownTables:
+    """Each table is either in `looked` or in `unlooked`."""
+
+    def __init__(self, catalog: CatalogStore) -> None:
+        self.looked: dict[int, int] = {}
+        """For each table whose size was looked at: how many rows had been inserted by then."""
+        self.unlooked: dict[int, None] = {}
+        self._catalog = catalog
+        self._places: dict[int, TablePlace] = {}
+        self._numbers: dict[TablePlace, int] = {}
+        for database in catalog.databases():
+            for table in catalog.current(database.name).tables():
+                self._follow((database.id, table.id))
+        catalog.listeners.append(self._published)
+
+    def get(self, number: int) -> Table | None:
+        """The table that has this number now."""
+        place = self._places.get(number)
+        return None if place is None else self._at(place)
+
+    def note_look(self, number: int, inserted: int) -> None:
+        """A table's size is being looked at."""
+        self.unlooked.pop(number, None)
+        self.looked[number] = inserted
+
+    def forget_look(self, number: int) -> None:
+        """Have a table looked at again."""
+        if self.looked.pop(number, None) is not None:
+            self.unlooked[number] = None
+
+    def forget_looks(self) -> None:
+        """Have all tables looked at again."""
+        self.unlooked.update(dict.fromkeys(self.looked))
+        self.looked.clear()
+
+    def _at(self, place: TablePlace) -> Table | None:
+        snapshot = self._catalog.snapshot_of(place[0])
+        return None if snapshot is None else snapshot.table_by_id(place[1])
+
+    def _published(self, revision: Revision) -> None:
+        for change in revision.changes:
+            if change.kind == "relation":
+                self._follow((change.database_id, change.id))
+
+    def _follow(self, place: TablePlace) -> None:
+        table, former = self._at(place), self._numbers.get(place)
+        number = number_of(table) if table is not None and table.indexes else None
+        if number == former:
+            return
+        if former is not None:
+            del self._numbers[place]
+            if self._places.get(former) == place:  # another table may have taken over its storage
+                del self._places[former]
+                self.looked.pop(former, None)
+                self.unlooked.pop(former, None)
+        if number is not None:
+            self._places[number], self._numbers[place] = place, number
+            self.looked.pop(number, None)
+            self.unlooked[number] = None
