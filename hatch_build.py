@@ -54,7 +54,7 @@ COMPILED: Final = {
     "shard.oracle": "authority client cluster_time timestamps",
     "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",
     "shard.sharing": "copies loans rounds snapshots",
-    "shard.state": "application weights",
+    "shard.state": "application dirt weights",
     "shard.timeline": "timeline",
     "shard.transport": "peers",
     "sql.bulk": "framing",

@@ -219,7 +219,17 @@ class ShardLeaders:
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
         receipts = await run_preemptible(mvcc.receipts, Sparse(self._led(shard).machine.engine))
         state = self._led(shard).machine
-        return Merge(attempt, shard, sealed.span, epoch, state.gc_threshold, sealed.absorbed, state.ledger, receipts)
+        return Merge(
+            attempt,
+            shard,
+            sealed.span,
+            epoch,
+            state.gc_threshold,
+            sealed.absorbed,
+            state.ledger,
+            receipts,
+            state.dirt.prefixes(),
+        )
 
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
         """Apply a command, also in a sealed shard; what the shard is then."""

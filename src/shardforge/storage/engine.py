@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal, Protocol, Self
+from typing import Any, Literal, NamedTuple, Protocol, Self
 
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check
@@ -37,6 +37,17 @@ class EngineClosedError(StorageError):
 
 class EngineError(StorageError):
     """The engine could not do something, and may refuse everything until it is opened again."""
+
+
+class Removals(NamedTuple):
+    """What an engine's files say was removed, and is not compacted yet."""
+
+    spans: list[tuple[bytes, bytes]]
+    """The spans that were emptied."""
+    keys: int
+    """The number of single keys."""
+    around_keys: tuple[bytes, bytes]
+    """All those keys lie between these two."""
 
 
 class Reader(Protocol):
@@ -263,6 +274,10 @@ class Engine(Readable, Protocol):
 
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """The spans of files in which nothing counts any more; blocks."""
+        ...
+
+    def removals(self) -> Removals:
+        """What the files say was removed since they were compacted. It reads no pair; blocks."""
         ...
 
     def approximate_size(self) -> int:

@@ -19,7 +19,7 @@ from sortedcontainers import SortedDict
 
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineClosedError, Pair, Write
+from shardforge.storage.engine import EngineClosedError, Pair, Removals, Write
 from shardforge.storage.mvcc import NOTES
 from shardforge.storage.sst.writer import read_pairs
 
@@ -355,6 +355,10 @@ class MemoryEngine:
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """No spans: memory has no files."""
         return []
+
+    def removals(self) -> Removals:
+        """Nothing: removed keys hold no space."""
+        return Removals([], 0, (b"", b""))
 
     def keep_files(self) -> None:
         """Do nothing: memory has no files."""

@@ -10,6 +10,7 @@
     a                             the applied index (and whatever else the replica stores there)
     k                             the timestamp from which on readers find all that they need
     d                             the shard's span and epoch, once they are not those that it was made with
+    e <generation:8> <prefix>     user keys under the prefix may have garbage; "e" alone names the recent generation
     l                             the ledger: missed reclaims, what was collected, the roster of processes
     m                             the membership of the shard's group
     n ...                         this replica's notes of changed keys (`change_notes`)
@@ -39,6 +40,8 @@ from shardforge.storage.rocksdb.large_values import is_stub
 
 APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"
+DIRT: Final = (b"e", b"f")
+"""The engine's span that holds the dirty prefixes."""
 _KEPT_KEY: Final = b"k"
 LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
@@ -493,6 +496,8 @@ class Garbage(NamedTuple):
     resume: bytes | None
     retained: int
     """The horizon at which the rest can go that commits up to `until` have replaced or deleted; 0: there is none."""
+    looked: int
+    """The number of pairs that were looked at."""
 
 
 def garbage_of(engine: Engine, key: bytes, horizon: int) -> list[bytes]:
@@ -553,7 +558,7 @@ def garbage(
         key = engine_key[1:-8]
         if key != current:
             if looked >= pairs_max and current:
-                return Garbage(keys, key, retained)
+                return Garbage(keys, key, retained, looked)
             current, settled, replaced_at = key, False, 0
         looked += 1
         if run_preemptible and not looked % LOOKED_AT_ONCE:
@@ -570,4 +575,4 @@ def garbage(
             replaced_at = (_TOP - _unpack_u64(engine_key[-8:])[0]) >> 1
             if not is_row(engine_key):
                 retained = max(retained, replaced_at)
-    return Garbage(keys, None, retained)
+    return Garbage(keys, None, retained, looked)

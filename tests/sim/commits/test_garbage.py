@@ -11,6 +11,7 @@ import pytest
 from shardforge.shard.leader import garbage
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.sweep import Sweep
+from shardforge.shard.state import dirt
 from shardforge.storage import mvcc
 from tests.sim.scenes import Cluster, run_scene, until
 
@@ -144,3 +145,118 @@ def test_deletions_that_a_backup_needs_hold_up_no_sweep():
         patch.object(Sweep, "step", lambda sweep, horizon, _since: step(sweep, horizon, 1)),
     ):
         play(scene, row_locks=20)
+
+
+@pytest.fixture
+def looked(monkeypatch) -> list[int]:
+    """The number of pairs that each look of a sweep has read, outside the catalog."""
+    counts, look = [], mvcc.garbage
+
+    def counted(reader, start, *rest, **more):
+        found = look(reader, start, *rest, **more)
+        counts.append(found.looked if start < b"s" else 0)
+        return found
+
+    monkeypatch.setattr(mvcc, "garbage", counted)
+    monkeypatch.setattr(dirt, "PREFIXES_MAX", 32)
+    return counts
+
+
+def clean_table(rows: int) -> tuple[str, str]:
+    return (
+        "CREATE TABLE clean (id int PRIMARY KEY) WITH (sharding = 'range')",
+        f"INSERT INTO clean SELECT generate_series(1, {rows})",
+    )
+
+
+@pytest.mark.parametrize("rows", [100, pytest.param(1000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("event", ["restart", "leader", "split", "merge"])
+def test_a_new_tenure_reads_only_the_rows_that_may_have_garbage(looked, rows, event):
+    async def scene(cluster, client):
+        await client.run(*clean_table(rows))
+        await asyncio.sleep(4)
+        engine = cluster[1].host.find(1).machine.engine
+        middle = mvcc.key_of(list(engine.keys(*mvcc.versions_of(b"r", b"s")))[ROWS // 2])
+        if event == "merge":
+            await cluster[1].begin(cluster[1].controller.map.split(1, middle))
+        await client.run(f"UPDATE t SET n = 1 WHERE id IN (1, {ROWS})", f"DELETE FROM t WHERE id = {ROWS - 1}")
+        looked.clear()
+        if event == "restart":
+            await cluster.restart(1)
+        elif event == "leader":
+            await cluster.lead(1, 2)
+        elif event == "split":
+            await cluster[1].begin(cluster[1].controller.map.split(1, middle))
+        else:
+            await cluster[1].begin(cluster[1].controller.merging.merge(1))
+        for node in range(1, nodes + 1):  # no queue may help the sweeps
+            cluster[node].services.leaders.garbage._unsorted.clear()
+            for leader in cluster[node].services.leaders.led.values():
+                leader.garbage.clear()
+        await asyncio.sleep(3 * RETENTION)
+        engines = [replica.machine.engine for replica in cluster[1].host.replicas]
+        assert sum(len(list(one.keys(*mvcc.versions_of(b"r", b"s")))) for one in engines) == ROWS - 1 + rows
+        assert 6 <= sum(looked) <= 18
+
+    nodes = 3 if event == "leader" else 1
+    play(scene, nodes=nodes)
+
+
+def test_a_sweep_after_a_large_transaction_reads_no_other_table_and_leaves_the_shard_clean(looked):
+    async def scene(cluster, client):
+        await client.run(*clean_table(1000))
+        await asyncio.sleep(3 * RETENTION)
+        looked.clear()
+        await client.run("UPDATE t SET n = 1")
+        await asyncio.sleep(2 * RETENTION)
+        assert (versions(cluster), sum(looked)) == (ROWS + 1000, 2 * ROWS)
+        assert dirt.dirt_of(cluster[1].host.find(1).machine.engine).prefixes() == []
+
+    play(scene, row_locks=20)
+
+
+def test_spans_stay_dirty_and_the_queue_stays_short_while_an_old_snapshot_lasts(looked, monkeypatch):
+    async def scene(cluster, client):
+        report = await cluster.session(1)
+        looked.clear()
+        await report.run("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT * FROM t LIMIT 1")
+        for _ in range(4):
+            await client.run("UPDATE t SET n = n + 1")
+            await asyncio.sleep(RETENTION / 2)
+            assert len(cluster[1].services.leaders.led[1].garbage) <= garbage.ENTRIES_MAX
+        assert (versions(cluster), sum(looked)) == (5 * ROWS, 0)
+        await report.run("COMMIT")
+        await until(lambda: versions(cluster) == ROWS, 3 * RETENTION)
+
+    monkeypatch.setattr(garbage, "ENTRIES_MAX", ROWS + 50)
+    play(scene)
+
+
+@pytest.mark.parametrize("broken", [False, True])
+def test_spans_are_not_forgotten_before_their_garbage_is_collected(looked, monkeypatch, broken):
+    async def scene(cluster, client):
+        await client.run("UPDATE t SET n = 1")
+        await asyncio.sleep(RETENTION / 2)
+        await cluster.restart(1)
+        await asyncio.sleep(3 * RETENTION)
+        assert versions(cluster) == (2 * ROWS if broken else ROWS)
+
+    if broken:
+        monkeypatch.setattr(garbage.GarbageCollector, "_has_left", lambda *_: False)
+    play(scene)
+
+
+def test_data_of_an_earlier_release_is_swept_once(looked):
+    async def scene(cluster, client):
+        await client.run("UPDATE t SET n = 1")
+        machine = cluster[1].host.find(1).machine
+        machine.engine.delete_span(*mvcc.DIRT)
+        machine.engine.flush()
+        for least, most in (2 * ROWS, 4 * ROWS), (0, 0):
+            looked.clear()
+            await cluster.restart(1)
+            await asyncio.sleep(3 * RETENTION)
+            assert versions(cluster) == ROWS
+            assert least <= sum(looked) <= most
+
+    play(scene)

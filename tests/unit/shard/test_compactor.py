@@ -8,6 +8,7 @@ import pytest
 
 from shardforge.adapters.clock import SystemClock
 from shardforge.shard.replica.compaction import Compactor
+from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from tests.three_nodes import until
@@ -23,7 +24,7 @@ async def test_an_idle_shard_compacts_a_small_part_of_its_keys_only_where_that_i
         return call()
 
     metrics = {"sst_bytes": size, "keys_estimate": 140_000}
-    machine = SimpleNamespace(id=1, applied=1, statistics=metrics.copy, engine=SimpleNamespace(dead_spans=list))
+    machine = SimpleNamespace(id=1, applied=1, statistics=metrics.copy, engine=MemoryEngine())
     context = SimpleNamespace(blocking=SimpleNamespace(run=run), clock=SystemClock())
     compactor = Compactor(machine, context, pytest.fail, pytest.fail)
     compactor.removed([b"v%d" % number for number in range(removed)])
@@ -73,3 +74,27 @@ async def test_emptied_spans_are_compacted_once_their_bytes_are_worth_it(tmp_pat
         assert await done() == []
         await compactor.tick(lacks_space=True)
         assert await done() == [9]
+
+
+@pytest.mark.parametrize(("how", "shrinks"), [("spans", True), ("keys", True), ("little", False)])
+async def test_the_space_of_what_was_removed_comes_back_after_a_restart(tmp_path, how, shrinks):
+    async def run(call):
+        return call()
+
+    chance, keys = random.Random(1), [b"v%02d-%03d" % (table, row) for table in range(20) for row in range(100)]
+    with closing(RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 16 << 20))) as engine:
+        engine.write([(key, chance.randbytes(1000)) for key in keys])
+        engine.compact(b"", b"\xff")
+        for table in {"spans": (3, 5, 7, 9, 11), "little": (3,)}.get(how, ()):
+            engine.delete_span(b"v%02d" % table, b"v%02d" % (table + 1))
+        engine.write([(b"a", b"1"), *[(key, None) for key in keys[::2] if how == "keys"], (keys[-1], b"")])
+        engine.flush()
+    with closing(RocksEngine(tmp_path / "data", SharedMemory(1 << 20, 16 << 20))) as engine:
+        size = engine.statistics()["sst_bytes"]
+        machine = SimpleNamespace(id=1, applied=1, engine=engine, size_bytes=size, statistics=engine.statistics)
+        context = SimpleNamespace(blocking=SimpleNamespace(run=run), clock=SystemClock())
+        compactor = Compactor(machine, context, pytest.fail, pytest.fail)
+        for _ in range(2):
+            await compactor.tick(lacks_space=False)
+            await until(lambda: not compactor.busy)
+        assert (engine.statistics()["sst_bytes"] < 0.8 * size) == shrinks

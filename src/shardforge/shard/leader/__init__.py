@@ -47,7 +47,8 @@ Work in the background:
 
     orphans          cleans up after lost processes and lost messages
     garbage          removes the versions that no reader needs
-    sweep            searches a whole shard for such versions
+    sweep            searches a shard's dirty spans for such versions
+    dirt_watch       decides when dirty spans are clean again
 
 Invariant: every call may be repeated. docs/ARCHITECTURE.md has the rules R1 to R9 that the code quotes. The catalog's
 rules R7 and R9 are kept in `sql/`, also for the lone changes and queries that a leader has SQL compute (`SqlHooks`).

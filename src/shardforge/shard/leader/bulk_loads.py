@@ -27,7 +27,20 @@ from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
 from shardforge.shard.leader.recovery import add_in_steps
 from shardforge.shard.locks.key_spans import PLACE_BYTES
 from shardforge.shard.locks.pending import Pending, PendingCommit
-from shardforge.shard.state.command import Clear, Command, Ingest, Link, Outcome, Piece, Prepare, PrepareFile, Resolve
+from shardforge.shard.state.command import (
+    Clear,
+    Command,
+    Commit,
+    Ingest,
+    Link,
+    Outcome,
+    Piece,
+    Prepare,
+    PrepareFile,
+    Resolve,
+    Soil,
+)
+from shardforge.shard.state.dirt import common_prefix
 from shardforge.shard.state.weights import size_of
 from shardforge.storage.rocksdb.waits import rate_at
 
@@ -188,6 +201,15 @@ async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommi
     leader.pending.close(commit)
 
 
+def _note_repetition(leader: Leader, command: Ingest | Commit) -> None:
+    """Have a load swept if it brings keys again, as it does after a change of leader. Other loads replace nothing."""
+    keys = [command.first, command.last] if isinstance(command, Ingest) else [key for key, _ in command.writes[:1]]
+    if any(leader.changed_at(key) for key in keys):
+        leader.note_unqueued(leader.oracle.last)
+        if isinstance(command, Ingest) and leader.machine.dirt.number:
+            leader.defer(Soil([common_prefix(*keys)]), lambda _: None)  # it shares the fate of the Ingest
+
+
 async def order(leader: Leader, call: Order) -> Done:
     """Return when a command is applied. A `Clear` first waits for the pending commits in its spans."""
     command: Any = call.command
@@ -207,6 +229,8 @@ async def order(leader: Leader, call: Order) -> Done:
             holder.linked = (*holder.linked, command.first)
         if isinstance(command, PrepareFile) and command.first not in commit.files:
             commit.files = (*commit.files, command.first)
+    if isinstance(command, Ingest | Commit):
+        _note_repetition(leader, command)
     try:
         await _logged(leader, replace(command, term=leader.term) if hasattr(command, "term") else command, holder)
     except StorageError:

@@ -34,8 +34,10 @@ def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> No
     leader.oracle.hear(commit.timestamp)
     for listener in leader.listeners:
         listener.note(commit.keys, commit.timestamp)
-    if holder is not None:
+    if holder is not None and holder.writes:
         note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp)
+    elif commit.keys:  # an earlier tenure has prepared it
+        leader.note_unqueued(commit.timestamp)
 
 
 def finish(leader: Leader, call: Finish) -> Done | Coroutine[Any, Any, Done]:
@@ -109,6 +111,8 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
         except DatabaseError:
             leader.renew()  # the next tenure finds the intents
             raise
+        if commit.intents and streamed is None and not holder.writes:  # an earlier tenure has prepared it
+            leader.note_unqueued(timestamp_of(verdict))
         _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
     while isinstance(verdict, Committed) and holder.written is None and (portion := list(islice(written, STEP))):

@@ -3,7 +3,8 @@
 A write that is applied makes its predecessor garbage from its own timestamp on, so what to collect is
 known without looking: a queue a shard, in commit order, emptied up to the *horizon*, which is the oldest
 snapshot in the cluster and, while the queue is short, the retention time. A `sweep` finds what the queue does not
-know: versions from before this node led the shard, and those that very large transactions have replaced.
+know: versions from before this node led the shard, those that very large transactions have replaced, and those of a
+queue that has grown too long. It reads only the shard's dirty spans (`shard/state/dirt.py`).
 
 Where much is collected, a few entries are put off, as stepping stones (`shard/leader/sweep.py`).
 The horizon follows the last timestamp. So in an idle cluster the collector allocates one when garbage has come of age.
@@ -19,6 +20,7 @@ import logging
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -27,10 +29,11 @@ from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
+from shardforge.shard.leader.dirt_watch import DirtWatch
 from shardforge.shard.leader.sweep import STONES_US, Sweep, is_stone
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.oracle.client import Oracle
-from shardforge.shard.state.command import Collect, KeyValue
+from shardforge.shard.state.command import Collect, KeyValue, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
@@ -45,6 +48,10 @@ PAUSE_SECONDS = 0.01
 """Between two commands, when there is much to collect."""
 QUEUE_MAX = 20_000
 """Beyond so many entries a shard's retention gives way; snapshots in use never do."""
+ENTRIES_MAX = 120_000
+"""The queues of a process hold this many entries together, some 25 MB. Beyond that the longest gives way to a sweep."""
+STONES_MAX = 40_000
+"""Beyond this many stones the oldest ones are lifted early."""
 FOLLOWERS_US = 5_000_000
 """Nor do the last few seconds, which other nodes read at closed timestamps."""
 SORTED_A_TURN = 4000
@@ -115,6 +122,10 @@ class GarbageCollector:
         """The horizon at which a shard is swept: its first `unqueued_until`, so that later ones do not put it off."""
         self._with_stones: dict[ShardId, int] = {}
         """Shards in which a sweep has left stones, and until when at most, by the monotonic clock."""
+        self._crowded: set[ShardId] = set()
+        """Shards whose queue has given way to a sweep. Their retention gives way, as that of the queue did."""
+        self._sweeping: set[Leader] = set()
+        self._watches: dict[ShardId, DirtWatch] = {}
         self._forgetting = asyncio.Lock()
         self._to_forget: set[Leader] = set()
         """The leaders whose remembered deletions wait for that lock."""
@@ -124,12 +135,14 @@ class GarbageCollector:
         """When `_last` was first seen as the last timestamp."""
 
     def adopt(self, leader: Leader) -> None:
-        """A tenure begins. It does not know what earlier leaders have left."""
+        """A tenure begins. It knows only in which spans earlier leaders may have left garbage."""
+        self._watches[leader.replica.id] = DirtWatch(leader, self._now_us())
         self._unswept[leader.replica.id] = Timestamp(0)
 
     def inherit(self, leader: Leader) -> None:
         """A tenure ends. Its keys may be led here again, after a split for instance."""
         self._forget_sweeps(leader.replica.id)
+        self._watches.pop(leader.replica.id, None)
         self._to_forget.discard(leader)
         if leader.replica.led_term:
             self._unsorted.append(leader.garbage)
@@ -141,6 +154,7 @@ class GarbageCollector:
         self._unswept.pop(shard, None)
         self._awaited.pop(shard, None)
         self._with_stones.pop(shard, None)
+        self._crowded.discard(shard)
 
     def _now_us(self) -> int:
         return self._clock.monotonic_ns() // 1000
@@ -161,10 +175,15 @@ class GarbageCollector:
         newest = self._oracle.ago(self._kept_us(retained=retained))
         return min(newest, self.oldest_here(newest), self._oracle.horizon.oldest)
 
+    def _horizon_of(self, shard: ShardId) -> Timestamp:
+        """The horizon for a shard's next sweep."""
+        return self.horizon(retained=shard not in self._crowded and not self._lacks_space())
+
     def collect(self) -> int:
         """Propose the removal of what is garbage now, one command a shard; the number of engine keys."""
         self._lift_stones()
         self._sort_some()
+        self._bound_queues()
         total = 0
         horizon = self.horizon(retained=not self._lacks_space())
         for leader in list(self._led.values()):
@@ -176,9 +195,41 @@ class GarbageCollector:
             keys = run_or_decline(self._take, leader, leader.garbage, limit)
             if keys:
                 total += len(keys)
-                leader.defer(Collect(keys, limit, self._oracle.horizon.deletions_since), _ignore)
+                leader.defer(
+                    Collect(keys, limit, self._oracle.horizon.deletions_since), partial(_note_if_lost, leader, limit)
+                )
         self.collected += total
         return total
+
+    def _bound_queues(self) -> None:
+        """Let sweeps take the place of the longest queues. An old snapshot would otherwise fill the memory."""
+        while sum([len(leader.garbage) for leader in self._led.values()]) > ENTRIES_MAX:
+            leader = max(self._led.values(), key=_queued)
+            if len(leader.garbage) > QUEUE_MAX:
+                self._crowded.add(leader.replica.id)
+            leader.note_unqueued(self._oracle.last)
+            free_tree_later(leader.garbage)
+            leader.garbage = deque()
+
+    def _age_dirt(self) -> None:
+        """Let the shards forget the dirty spans whose garbage is collected."""
+        now_us = self._now_us()
+        for shard, watch in list(self._watches.items()):
+            if watch.is_due(now_us) and (watch.is_swept or not self._has_left(self._led[shard], watch.older_until)):
+                watch.age(now_us)
+
+    def _has_left(self, leader: Leader, until: Timestamp) -> bool:
+        """Whether a shard may still have garbage of the commits up to a timestamp."""
+        shard, span = leader.replica.id, leader.descriptor.span
+        if leader.unqueued_until or leader in self._sweeping or shard in self._unswept or shard in self._with_stones:
+            return True
+        if self._unsorted or leader.closed_below(until) < until:
+            return True
+        # Entries are only about in order. One that is overlooked is collected all the same, unless the tenure ends.
+        for entry in islice(leader.garbage, SORTED_A_TURN):
+            if entry.since <= until:
+                return True
+        return any(entry.since <= until and entry.key in span for _, entry in self._stones)
 
     def _put_off(self, entry: Superseded) -> bool:
         """Whether the entry is to be a stone, which it is from now on."""
@@ -191,6 +242,7 @@ class GarbageCollector:
     def _lift_stones(self) -> None:
         stones, lifted = self._stones, deque[Superseded]()
         now = INFINITY if self._lacks_space() else self._oracle.last
+        self._needless_stones = max(self._needless_stones, len(stones) - STONES_MAX)
         while stones and (self._needless_stones or stones[0][0] <= now) and len(lifted) < KEYS_PER_COMMAND:
             self._needless_stones = max(0, self._needless_stones - 1)
             lifted.append(stones.popleft()[1])
@@ -237,6 +289,7 @@ class GarbageCollector:
             if self._now_us() - ticked_us >= int(TICK_SECONDS * 1e6):
                 ticked_us = self._now_us()
                 self._tick()
+            self._age_dirt()
             try:
                 while self.collect() or self._unsorted:
                     await self._clock.sleep(PAUSE_SECONDS)
@@ -262,6 +315,7 @@ class GarbageCollector:
         """
         queues = [leader.garbage for shard, leader in self._led.items() if leader.garbage and shard != META_SHARD]
         crowded = [queue[0].since for queue in queues if len(queue) > QUEUE_MAX]
+        crowded += [until for shard, until in self._awaited.items() if shard in self._crowded]
         waiting = [queue[0].since for queue in queues] + list(self._awaited.values())
         waiting += [leader.unqueued_until for leader in self._led.values() if leader.unqueued_until]
         return self._has_aged(crowded, retained=False) or self._has_aged(waiting, retained=not self._lacks_space())
@@ -300,11 +354,10 @@ class GarbageCollector:
 
     async def _sweep_known(self) -> None:
         """Sweep the shards whose garbage has passed the horizon, and those whose stones have done their job."""
-        horizon = self.horizon(retained=not self._lacks_space())
-        ripe = [shard for shard, awaited in self._awaited.items() if awaited <= horizon]
+        ripe = [shard for shard, awaited in self._awaited.items() if awaited <= self._horizon_of(shard)]
         for shard in ripe + list(self._with_stones):
             leader = self._led.get(shard)
-            if leader is not None and self._is_due(leader, horizon):
+            if leader is not None and self._is_due(leader, self._horizon_of(shard)):
                 await self._clean(leader, sweeps=True)
 
     def _is_due(self, leader: Leader, horizon: Timestamp) -> bool:
@@ -356,22 +409,45 @@ class GarbageCollector:
             await self._clock.sleep(SWEEP_PAUSE_SECONDS)
 
     async def sweep(self, leader: Leader) -> None:
-        """Look at every version of a shard once, collect what is garbage, and note what has to stay for now."""
+        """Look at every version in a shard's dirty spans, collect the garbage, and note what has to stay for now."""
+        self._sweeping.add(leader)
+        try:
+            await self._sweep(leader)
+        finally:
+            self._sweeping.discard(leader)
+
+    async def _sweep(self, leader: Leader) -> None:
         shard = leader.replica.id
+        crowded, whole_until = shard in self._crowded, leader.closed_below(self._horizon_of(shard))
         until = max(leader.tenure, leader.unqueued_until, self._unswept.get(shard, Timestamp(0)))
         leader.unqueued_until = Timestamp(0) if leader.closed_below(until) == until else until
         self._forget_sweeps(shard)
         self._sweeps += 1
         sweep = Sweep(leader.replica, until, self._sweeps, SWEEP_PAIRS)
         while leader.open and not sweep.done:
-            horizon = self.horizon(retained=not self._lacks_space())
+            horizon = self.horizon(retained=not crowded and not self._lacks_space())
+            whole_until = min(whole_until, horizon)
             removed = await sweep.step(horizon, self._oracle.horizon.deletions_since)
             self.collected += removed
-            leader.unqueued_until = max(leader.unqueued_until, sweep.retained)
+            leader.note_unqueued(sweep.retained)
             if not sweep.done:
                 await self._clock.sleep(PAUSE_SECONDS if sweep.is_much(removed) else SWEEP_PAUSE_SECONDS)
         if leader.open and sweep.left_stones:
             self._with_stones[shard] = self._now_us() + STONES_US
+        elif leader.open:
+            self._watches[shard].swept = whole_until
+        if leader.open and crowded and (sweep.left_stones or leader.unqueued_until):
+            self._crowded.add(shard)
+
+
+def _queued(leader: Leader) -> int:
+    return len(leader.garbage)
+
+
+def _note_if_lost(leader: Leader, horizon: Timestamp, outcome: Outcome) -> None:
+    """Leave it to a sweep to find what a Collect has named in vain."""
+    if outcome is not Outcome.APPLIED:
+        leader.note_unqueued(horizon)
 
 
 def _is_unresolved(pending: Pending, entry: Superseded) -> bool:
@@ -386,4 +462,4 @@ def _is_compacted(leader: Leader) -> bool:
 
 
 def _ignore(_: object) -> None:
-    """Ignore an outcome. The next sweep finds what a lost Collect names, and the next tick allocates again."""
+    """Ignore an outcome. The next round forgets deletions again, and the next tick allocates again."""

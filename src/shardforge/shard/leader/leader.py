@@ -396,7 +396,7 @@ class Leader(Tenure):
     def release(self, holder: Holder) -> asyncio.Task[None] | None:
         """Release the locks of a dismissed holder. Where they are many, the task that is returned does that."""
         if self.spans and self.spans.pop(holder.txn, None) is not None:
-            self.unqueued_until = self.oracle.last  # the replaced versions were forgotten with the row locks
+            self.note_unqueued(self.oracle.last)  # the replaced versions were forgotten with the row locks
         if holder.committing:
             self.changed.send()
         if len(holder.locks) > LOCKS_A_TURN:
@@ -481,6 +481,10 @@ class Leader(Tenure):
         if outcome is not Outcome.APPLIED:
             raise self.failure(outcome)
         self.check()
+
+    def note_unqueued(self, timestamp: Timestamp) -> None:
+        """Note that commits up to a timestamp may have left garbage that only a sweep can find."""
+        self.unqueued_until = max(self.unqueued_until, timestamp)
 
     # ---- large work ------------------------------------------------------------------------------
 

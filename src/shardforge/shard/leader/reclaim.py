@@ -30,8 +30,10 @@ from shardforge.shard.leader.span_locks import hold_spans
 from shardforge.shard.locks.key_spans import SpanLock
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.oracle.authority import Authority
-from shardforge.shard.state.command import Miss, Outcome
+from shardforge.shard.state.command import Age, Miss, Outcome
+from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.versions import ClusterVersion
 
 ANSWER_SECONDS: Final = 1.0
 FORMER_LEADER_SECONDS: Final = 0.2
@@ -96,6 +98,8 @@ async def begin_tenure(
 
 async def _take_office(leader: Leader, client: ShardClient, authority: Authority, attempt: int) -> None:
     replica = leader.replica
+    if leader.host.gate.allows(ClusterVersion.V0_5) and _is_new(leader):
+        leader.defer(Age(0, clean=True), lambda _: None)  # if it is lost, a sweep finds out that the shard is clean
     # Whatever an earlier tenure of this replica has proposed comes before this entry.
     if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:
         raise MovedError
@@ -109,6 +113,14 @@ async def _take_office(leader: Leader, client: ShardClient, authority: Authority
     while not leader.lease.held():  # so the next leader allocates a later one
         await leader.host.heard()
     leader.tenure, replica.machine.prepared = tenure, leader.prepared
+
+
+def _is_new(leader: Leader) -> bool:
+    """Whether a shard has no rows, and no earlier tenure can have proposed any. The first one begins the ledger."""
+    engine = leader.engine
+    if leader.machine.dirt.number or engine.get(mvcc.LEDGER_KEY) is not None:
+        return False
+    return all(engine.first_stub(*span) is None for span in mvcc.everything_of(*leader.descriptor.span.bounds))
 
 
 @contextmanager

@@ -51,7 +51,7 @@ class SpanResolution:
             raise
         if self._commit is not None:
             leader.pending.close(self._commit)
-        leader.unqueued_until = max(leader.unqueued_until, self._timestamp)
+        leader.note_unqueued(self._timestamp)
 
     async def _step(self) -> None:
         self._ordered = {key for keys in self._under_way.values() for key in keys}

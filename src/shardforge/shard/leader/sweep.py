@@ -1,4 +1,4 @@
-"""A look at all versions of a shard, for those that no reader needs.
+"""A look at the versions in the dirty spans of a shard, for those that no reader needs.
 
 RocksDB steps over removed keys in one call, until it has compacted them. So where much is removed, one key in STONES
 stays until then, as a *stepping stone* at which a scan can yield
@@ -7,16 +7,19 @@ stays until then, as a *stepping stone* at which a scan can yield
 
 from __future__ import annotations
 
+from collections import deque
 from hashlib import blake2b
 from typing import Final
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.yielding import each, run_preemptible
+from shardforge.scheduler.yielding import each, run_preemptible, yield_point
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Collect, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
+SEEK_PAIRS: Final = 8
+"""To begin a span costs as much as this many pairs."""
 STONES: Final = 32
 STONES_US: Final = 600_000_000
 """A stone stays for this long at most. A busy shard asks for no compaction, but RocksDB has made its own by then."""
@@ -28,20 +31,24 @@ def is_stone(key: bytes, draw: int) -> bool:
 
 
 class Sweep:
-    """One pass over a shard, in steps."""
+    """One pass over the spans that are dirty at its beginning, in steps."""
 
     def __init__(self, replica: Replica, until: Timestamp, draw: int, pairs_max: int) -> None:
         """Sweep for the garbage of the commits up to `until`, which is in no queue. `draw` chooses the stones."""
-        self.done = False
         self.retained = Timestamp(0)
         """The horizon at which the garbage that this sweep had to leave can go, or 0 if it has left none."""
         self.left_stones = False
         """Whether garbage below the horizon may have stayed."""
         self._replica = replica
-        self._at = replica.descriptor.span.start
+        self._spans = deque(replica.machine.dirt.spans(*replica.descriptor.span.bounds))
         self._until = until
         self._draw = draw
         self._pairs_max = pairs_max
+
+    @property
+    def done(self) -> bool:
+        """Whether it has looked at all its spans."""
+        return not self._spans
 
     def is_much(self, removed: int) -> bool:
         """Return whether a step that removes this many pairs must leave stones."""
@@ -56,14 +63,26 @@ class Sweep:
         return len(keys)
 
     def _next_garbage(self, horizon: Timestamp) -> list[bytes]:
-        outline, end = Outline(self._replica.machine.engine), self._replica.descriptor.span.end
-        found = mvcc.garbage(outline, self._at, end, horizon, self._pairs_max, until=self._until, run_preemptible=True)
-        others = [key for key in each(found.keys) if not is_stone(mvcc.key_of(key), self._draw)]
-        keys = others if self.is_much(len(others)) else found.keys
+        found = self._look(horizon)
+        others = [key for key in each(found) if not is_stone(mvcc.key_of(key), self._draw)]
+        keys = others if self.is_much(len(others)) else found
         # One of several commands may be lost, and a tombstone must not go before what it hides.
         if len(keys) > 2 * self._pairs_max:
             keys = [key for key in each(keys) if mvcc.is_row(key)]
-        self._at, self.done = found.resume or end, found.resume is None
-        self.retained = Timestamp(max(self.retained, found.retained))
-        self.left_stones |= len(keys) < len(found.keys)
+        self.left_stones |= len(keys) < len(found)
+        return keys
+
+    def _look(self, horizon: Timestamp) -> list[bytes]:
+        """Return the garbage among the pairs of one step, which may pass many small spans. It yields."""
+        outline, spans, left = Outline(self._replica.machine.engine), self._spans, self._pairs_max
+        keys: list[bytes] = []
+        while spans and left > 0:
+            start, end = spans.popleft()
+            found = mvcc.garbage(outline, start, end, horizon, left, until=self._until, run_preemptible=True)
+            if found.resume is not None:
+                spans.appendleft((found.resume, end))
+            keys += found.keys
+            left -= found.looked + SEEK_PAIRS
+            self.retained = Timestamp(max(self.retained, found.retained))
+            yield_point()
         return keys

@@ -101,6 +101,7 @@ def _take(engine: Engine, old: Engine, start: bytes, end: bytes) -> bool:
 def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: ShardLog, wall_us: int) -> None:
     """Begin behind the log: whether its entries are applied cannot be told any more."""
     last = log.last_index
+    engine.delete_span(*mvcc.DIRT)  # all of the shard counts as dirty
     engine.write(
         [
             change_notes.give_up(),

@@ -42,6 +42,7 @@ from shardforge.shard.state.command import (
 )
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.dirt import dirt_of
 from shardforge.shard.state.ledger import ledger_of
 from shardforge.shard.timeline.records import timeline_in
 from shardforge.storage import mvcc
@@ -232,6 +233,7 @@ def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
         described(engine, shard)
         mvcc.gc_threshold(engine)
         ledger_of(engine)
+        dirt_of(engine)
     except DamageError:
         return False
     return True

@@ -9,6 +9,8 @@ split shard, dropped tables, and deleted rows. So a compaction is asked for:
     when idle     after many were removed, as scans have to step over them until then; by count for small shards too;
                   and where the files are small for the number of removed versions, which may have been the wide ones
     at the start  for files in which nothing counts any more, as a stop may have come before one of the others
+
+The counts outlive a restart, and come with a copied state: the files keep a mark of each removal until its compaction.
 """
 
 from __future__ import annotations
@@ -111,7 +113,7 @@ class Compactor:
         """Ask for the compactions that are due by now. Raises DatabaseError."""
         if not self._looked:
             self._looked = True
-            self.want(await self._blocking.run(self._machine.engine.dead_spans))
+            await self._recall()
         if lacks_space:
             self._want_dead()
         idle, self._applied = self._applied == self._machine.applied, self._machine.applied
@@ -129,6 +131,17 @@ class Compactor:
         if much or cheap or lacks_space or (idle and self._removed >= MANY_KEYS):
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
             self._removed, self._removed_spans = 0, {}
+
+    async def _recall(self) -> None:
+        """Count what was removed before this engine was opened."""
+        engine = self._machine.engine
+        found = await self._blocking.run(engine.removals)
+        self.want(await self._blocking.run(engine.dead_spans))
+        self.cleared(found.spans)
+        if found.keys:
+            self._removed = max(self._removed, found.keys)  # the files may have some that the log has brought again
+            low, high = self._removed_spans.get(_VERSIONS, found.around_keys)
+            self._removed_spans[_VERSIONS] = min(low, found.around_keys[0]), max(high, found.around_keys[1])
 
     async def _run(self) -> None:
         while self._wanted or self._emptied:
@@ -180,6 +193,7 @@ class Compactor:
     async def stop(self) -> None:
         """Begin no further compaction, and return when the one under way has ended."""
         task, self._wanted, self._emptied, self._dead = self._task, [], [], {}
+        self._looked = False  # another engine may follow
         while task is not None and not task.done():
             if self._compacting:
                 await asyncio.wait([task], timeout=AGAIN_SECONDS)

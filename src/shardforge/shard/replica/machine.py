@@ -26,6 +26,7 @@ from shardforge.shard.state.application import Application, Prepared, nothing_pr
 from shardforge.shard.state.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.state.description import described, is_sealed
 from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.dirt import Dirt, dirt_of
 from shardforge.shard.state.ledger import ledger_of
 from shardforge.shard.state.weights import are_ordinary, assembles
 from shardforge.storage import mvcc
@@ -108,6 +109,8 @@ class StateMachine:
         self.ledger = ledger_of(self.engine)
         self.collected: int = self.ledger.collected
         """A copy of `ledger.collected`. Each read looks at it, and compiled code reaches this field faster."""
+        self.dirt: Dirt = dirt_of(self.engine)
+        """Where the shard may hold garbage."""
 
     @property
     def applied(self) -> int:
@@ -144,7 +147,9 @@ class StateMachine:
 
     def application(self, term: int) -> Application:
         """Begin the batch for an entry of a term."""
-        return Application(self.engine, term, self.prepared, self.descriptor, self.state, sealed=self.sealed)
+        return Application(
+            self.engine, term, self.prepared, self.descriptor, self.state, sealed=self.sealed, dirt=self.dirt
+        )
 
     async def wait_for_engine(self, size: int) -> None:
         """Wait until the engine can take `size` bytes at once. Otherwise its write would block the event loop."""
@@ -285,6 +290,7 @@ class StateMachine:
         self.notes.written()
         self.state = application.state(index)
         self.sealed = application.sealed
+        self.dirt = application.dirt
         if application.promised:
             self._promised = max(0, self._promised + application.promised)
         if application.gc_threshold:
@@ -351,6 +357,7 @@ class StateMachine:
         self.notes = ChangeNotes(self.engine)
         self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
         self.collected = self.ledger.collected
+        self.dirt = dirt_of(self.engine)
 
     async def install(self, staged: Engine, index: int) -> None:
         """Put another node's state, as of entry `index`, in the engine's place."""

@@ -5,6 +5,7 @@
     application     what each command does to the engine
     description     the span and epoch as the engine stores them
     ledger          what one leader hands down to the next through the log
+    dirt            the prefixes of the keys that may have garbage
     weights         the sizes of commands, and how large writes are cut into several
     past_outcomes   the outcomes of commands that a replica has skipped
 

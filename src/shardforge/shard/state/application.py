@@ -26,6 +26,7 @@ from shardforge.shard.state.command import (
     WINDOW_RECORD,
     AbortRecord,
     Absorb,
+    Age,
     Applied,
     Assemble,
     BeginMerge,
@@ -52,6 +53,7 @@ from shardforge.shard.state.command import (
     Resolve,
     Run,
     Seal,
+    Soil,
     Split,
     Window,
     decode_intent,
@@ -62,6 +64,7 @@ from shardforge.shard.state.command import (
 )
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.dirt import UNKNOWN, Dirt
 from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
 from shardforge.storage import mvcc
 from shardforge.storage.change_notes import Stretch
@@ -123,6 +126,7 @@ class Application:
         before: Applied = NOTHING_APPLIED,
         *,
         sealed: bool = False,
+        dirt: Dirt = UNKNOWN,
     ) -> None:
         """`prepared` saves reading intents from the engine. What it returns must equal what the engine holds."""
         self.shard = shard
@@ -131,6 +135,8 @@ class Application:
         self._within = None if shard is None or shard.epoch == 1 else shard.span
         self.sealed = sealed
         """Whether the shard is sealed after this entry."""
+        self.dirt = dirt
+        """The dirty prefixes after this entry."""
         self.merged = False
         """Whether this entry has merged another shard into this one."""
         self.divided: list[Write] | None = None
@@ -209,6 +215,7 @@ class Application:
             self.batch.append(mvcc.put_version(key, timestamps[place], value))
             self.versions.append((key, timestamps[place], value))
         self.batch.append(command.receipt)
+        self.dirt = self.dirt.after_writes(command.writes, self.batch)
         return Outcome.APPLIED
 
     def _prepare(self, command: Prepare) -> Outcome:
@@ -301,6 +308,16 @@ class Application:
         self._keep_from(command.horizon, Ledger(command.horizon))
         return Outcome.APPLIED
 
+    def _age(self, command: Age) -> Outcome:
+        if command.follows != self.dirt.number:
+            return Outcome.REFUSED
+        self.dirt = self.dirt.aged(command.clean, self.batch)
+        return Outcome.APPLIED
+
+    def _soil(self, command: Soil) -> Outcome:
+        self.dirt = self.dirt.widened(command.prefixes, self.batch)
+        return Outcome.APPLIED
+
     def _window(self, command: Window) -> Outcome:
         data = self._record(command.anchor, WINDOW_RECORD)
         if data is None or decode_record(data).timestamp < command.bound:
@@ -379,6 +396,7 @@ class Application:
         self._within = self.shard.span
         self.merged = True
         self.batch += command.receipts
+        self.dirt = self.dirt.widened(command.dirty, self.batch)
         self._keep_from(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
         self.batch.append(put_description(self.shard))
         return Outcome.APPLIED
@@ -468,6 +486,7 @@ class Application:
         self.is_bulk = self.is_bulk or len(writes) > COMMITTED_KEYS_MANY
         self.batch += [put_version(key, timestamp, value) for key, value in writes]
         self.versions += [(key, timestamp, value) for key, value in writes]
+        self.dirt = self.dirt.after_writes(writes, self.batch)
 
     def _record(self, anchor: bytes, txn: TxnId) -> bytes | None:
         place = (anchor, txn)
@@ -490,6 +509,8 @@ _APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
     Resolve: Application._resolve,
     Forget: Application._forget,
     Collect: Application._collect,
+    Age: Application._age,
+    Soil: Application._soil,
     Window: Application._window,
     Clear: Application._clear,
     Split: Application._split,

@@ -10,6 +10,8 @@ One Raft entry carries the commands of one group commit, in order. `application`
     Resolve        intents become versions, or go
     Forget         removes a record that nobody needs any more
     Collect        removes versions or receipts that nobody needs any more
+    Age            forgets the dirty prefixes whose garbage is collected (`dirt`)
+    Soil           makes prefixes dirty, because a file is about to replace versions there
     Clear          removes all versions in spans that nobody uses any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
@@ -41,6 +43,7 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.ids import NodeId, ShardId, Timestamp, TxnId
 from shardforge.shard.state.descriptor import Span
+from shardforge.shard.state.dirt import EVERYTHING
 from shardforge.shard.state.ledger import Ledger, Roster
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
@@ -176,6 +179,8 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """The right shard's ledger. The logs of earlier releases have None."""
     receipts: Sequence[tuple[bytes, bytes]] = ()
     """The right shard's receipts. They lie in no span, so `Absorb` could not remove them after a failed attempt."""
+    dirty: Sequence[bytes] = EVERYTHING
+    """The right shard's dirty prefixes. Earlier releases know none, and ignore the field."""
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -295,7 +300,21 @@ class Enrol(msgspec.Struct, frozen=True, array_like=True, tag=23):
     roster: Roster
 
 
-Command: TypeAlias = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol
+class Age(msgspec.Struct, frozen=True, array_like=True, tag=31):
+    """Begins a generation of dirty prefixes, unless the present one has another number than `follows`. Since 0.5."""
+
+    follows: int
+    clean: bool = False
+    """Whether the present generation goes too, and not only the one before it."""
+
+
+class Soil(msgspec.Struct, frozen=True, array_like=True, tag=32):
+    """Makes prefixes dirty. Since 0.5."""
+
+    prefixes: Sequence[bytes]
+
+
+Command: TypeAlias = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol | Age | Soil
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):

@@ -14,6 +14,7 @@ from typing import Final
 from shardforge.raft.messages import Entry, EntryKind
 from shardforge.shard.state.application import Application
 from shardforge.shard.state.command import (
+    Age,
     Applied,
     BeginMerge,
     Clear,
@@ -31,6 +32,7 @@ from shardforge.shard.state.command import (
     PrepareFile,
     Resolve,
     Run,
+    Soil,
     Window,
     decode,
     decode_record,
@@ -55,6 +57,8 @@ _PLAIN: Final = (
     BeginMerge,
     Run,
     Miss,
+    Age,
+    Soil,
 )
 
 
@@ -80,6 +84,8 @@ def outcomes_of(state: Engine, reached: Applied, shard: ShardDescriptor, entry: 
 def _outcome(application: Application, state: Engine, reached: Applied, command: Command) -> Outcome:
     if isinstance(command, BeginMerge):
         return Outcome.APPLIED if reached.merge_attempt == command.merge_attempt else Outcome.UNKNOWN
+    if isinstance(command, Age):
+        return Outcome.UNKNOWN
     if isinstance(command, Run):
         has_all = command.first + len(command.commands) - 1 <= reached.number
         return Outcome.APPLIED if has_all and reached.merge_attempt == command.merge_attempt else Outcome.UNKNOWN

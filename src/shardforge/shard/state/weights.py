@@ -9,6 +9,7 @@ from typing import Final
 
 from shardforge.shard.state.command import (
     Absorb,
+    Age,
     Assemble,
     Collect,
     Command,
@@ -30,7 +31,7 @@ COMMAND_BYTES_MAX = 1 << 18
 not hold up the event loop, nor fill the log with one entry."""
 _WRITE_OVERHEAD: Final = 64
 _WHOLE_COMMANDS: Final = 4
-_ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect})
+_ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect, Age})
 
 
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:

@@ -17,7 +17,7 @@ import rocksdict
 from shardforge.scheduler import sliced
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Compression, EngineError, Write
+from shardforge.storage.engine import Compression, EngineError, Removals, Write
 from shardforge.storage.files import FULL_SYNC, OsFiles, no_space
 from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
@@ -321,6 +321,10 @@ class RocksEngine(RocksReader):
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """Return the spans of files in which nothing counts any more. It blocks."""
         return self._sizes().dead_spans()
+
+    def removals(self) -> Removals:
+        """Return what the files say was removed since they were compacted. It blocks."""
+        return self._sizes().removals()
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
         """Return a few hundred keys of a span, each with the bytes in files from it to the next. It blocks."""

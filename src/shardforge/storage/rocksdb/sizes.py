@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from shardforge.ids import Bounds
+from shardforge.storage.engine import Removals
 from shardforge.storage.rocksdb.large_values import key_of_piece, owner, pieces_span
 from shardforge.storage.rocksdb.options import until
 from shardforge.storage.sst.writer import BLOCK_SIZE
@@ -46,6 +47,24 @@ class FileSizes:
         """The spans of files in which no key counts any more."""
         spans = sorted({(file["start_key"], file["end_key"] + b"\x00") for file in self._files})
         return [span for span in spans if self._first_key(*span) is None]
+
+    def removals(self) -> Removals:
+        """Read the marks that removals have left in the files. They stay there until the space has come back."""
+        files = [file for file in self._files if file["num_deletions"]]
+        if not files or sum(file["size"] for file in self._files) < BYTES_MIN:
+            return Removals([], 0, (b"", b""))
+        spans = [span for file in files for span in self._emptied(file)]
+        around = min(file["start_key"] for file in files), max(file["end_key"] for file in files)
+        return Removals(sorted(set(spans)), max(0, sum(file["num_deletions"] for file in files) - len(spans)), around)
+
+    def _emptied(self, file: Mapping[str, Any]) -> list[Bounds]:
+        from shardforge.storage.sst.reader import Table  # see `_blocks`
+
+        try:
+            return Table(self._folder / file["name"].lstrip("/")).removed()
+        except Exception as error:  # noqa: BLE001 - as in `_blocks`
+            log.debug("the emptied spans of %s are not read: %r", file["name"], error)
+            return []
 
     def bytes_of(self, spans: Sequence[Bounds]) -> list[int]:
         """The bytes of the blocks that end in each span, whether their keys still count or not."""

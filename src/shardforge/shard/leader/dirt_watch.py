@@ -1,0 +1,68 @@
+"""A leader decides when prefixes of its shard are clean again (`shard/state/dirt.py`).
+
+A generation is clean when the garbage of all commits up to its end is collected. The queue and the sweeps tell that.
+A mistake here cannot lose a row: it would leave garbage that no later leader looks for.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from shardforge.ids import Timestamp
+from shardforge.shard.state.command import Age, Outcome
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
+
+BUSY_US = 60_000_000
+"""A shard that is written without a pause begins a generation at this interval, at most."""
+
+
+class DirtWatch:
+    """What one tenure knows about the generations of its shard's dirt."""
+
+    def __init__(self, leader: Leader, now_us: int) -> None:
+        self.swept = Timestamp(0)
+        """A whole sweep has removed the garbage of all commits up to this timestamp."""
+        self._leader = leader
+        self._older_until = Timestamp(0)
+        self._older_is_wide = True
+        self._aged_us = now_us
+        self._applied = 0
+        self._ordered = False
+
+    @property
+    def older_until(self) -> Timestamp:
+        """No commit of the older generation is later."""
+        return self._older_until or self._leader.tenure
+
+    @property
+    def is_swept(self) -> bool:
+        """Whether the older generation is clean, whatever later commits have left."""
+        return not self._leader.machine.dirt.older or self.older_until <= self.swept
+
+    def is_due(self, now_us: int) -> bool:
+        """Whether a new generation is worth an entry. A few single keys are not, as their sweep costs nothing."""
+        leader = self._leader
+        dirt, applied = leader.machine.dirt, leader.machine.applied
+        is_idle, self._applied = self._applied == applied, applied
+        if self._ordered or not leader.open or not leader.host.gate.allows(ClusterVersion.V0_5):
+            return False
+        if not (dirt.is_wide or (self._older_is_wide and dirt.older)):
+            return False
+        return is_idle or not dirt.number or now_us - self._aged_us >= BUSY_US
+
+    def age(self, now_us: int) -> None:
+        """Drop the older generation, which the caller knows to be clean."""
+        leader, dirt = self._leader, self._leader.machine.dirt
+        self._ordered, self._aged_us = True, now_us
+        leader.propose(Age(dirt.number), partial(self._aged, dirt.is_wide))
+
+    def _aged(self, was_wide: bool, outcome: Outcome) -> None:
+        self._ordered = False
+        if outcome is Outcome.APPLIED:
+            leader = self._leader
+            pending = [commit.timestamp for commit in leader.pending.commits.values()]
+            self._older_until, self._older_is_wide = max([leader.oracle.last, *pending]), was_wide

@@ -1,0 +1,152 @@
+"""Where a shard may hold garbage: the *dirty* prefixes of the keys that were written of late. PURE.
+
+Applying a write cannot tell whether it replaces a version, because that would take a read. So every write makes its
+key's prefix dirty, in the `recent` generation. The leader knows better. When the `older` generation holds no garbage
+any more, its `Age` command drops that one, and the recent one takes its place.
+
+A generation has a bounded number of prefixes. Beyond the bound they are cut shorter, so that each covers more keys.
+Invariant: every replaced version and every tombstone lies under a prefix of one of the two generations.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.ids import Bounds
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Reader, Write
+
+PREFIXES_MAX: Final = 1024
+PREFIX_BYTES: Final = 64
+"""A prefix has this length at most, so that long keys take no more room than short ones."""
+EVERYTHING: Final = (b"",)
+"""The prefixes of a shard of which nothing is known."""
+
+_UNCUT: Final = bytes([PREFIX_BYTES]) * 256
+_NONE: Final[frozenset[bytes]] = frozenset()
+
+
+class Dirt:
+    """One shard's dirty prefixes. An instance never changes, so an entry that is not written leaves no trace."""
+
+    def __init__(self, number: int, older: frozenset[bytes], recent: frozenset[bytes], lengths: bytes) -> None:
+        self.number = number
+        """The number of the recent generation. With 0 the shard notes nothing yet, and all of it counts as dirty."""
+        self.older = older
+        self.recent = recent
+        self.lengths = lengths
+        """The length of new prefixes, by their first byte. Each kind of key has its own, as their layouts differ."""
+
+    @property
+    def is_wide(self) -> bool:
+        """Whether the recent prefixes stand for many more keys than their number."""
+        return self.lengths != _UNCUT or b"" in self.recent
+
+    def prefixes(self) -> list[bytes]:
+        """The prefixes of both generations, in order."""
+        return sorted(self.older | self.recent)
+
+    def spans(self, start: bytes, end: bytes) -> list[Bounds]:
+        """The dirty parts of [start, end), in order. No two of them touch."""
+        found: list[Bounds] = []
+        for prefix in self.prefixes():
+            low, high = max(prefix, start), min(prefix_end(prefix), end) if prefix.strip(b"\xff") else end
+            if low >= high:
+                continue
+            if found and low <= found[-1][1]:
+                found[-1] = found[-1][0], max(high, found[-1][1])
+            else:
+                found.append((low, high))
+        return found
+
+    def after_writes(self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write]) -> Dirt:
+        """Return the dirt after these writes. What the engine must store of the change is added to `batch`."""
+        if self.number:
+            lengths, recent = self.lengths, self.recent
+            for key, _ in writes:
+                if key[: lengths[key[0]]] not in recent:
+                    return self.widened([write[0] for write in writes], batch)
+        return self
+
+    def widened(self, prefixes: Iterable[bytes], batch: list[Write]) -> Dirt:
+        """Return the dirt that also covers these keys or prefixes, and add the change to `batch`."""
+        if not self.number:
+            return self
+        lengths = self.lengths
+        new = _cut(prefixes, lengths) - self.recent
+        recent = self.recent | new
+        if len(recent) > PREFIXES_MAX:
+            recent, lengths = _halved(recent, lengths)
+            new = recent - self.recent
+            batch += _stored(self.number, self.recent - recent, None)
+            batch.append(_header(self.number, lengths))
+        batch += _stored(self.number, new, b"")
+        return Dirt(self.number, self.older, recent, lengths)
+
+    def aged(self, clean: bool, batch: list[Write]) -> Dirt:
+        """Return the dirt without its older generation, or without both if `clean`, and add the change to `batch`."""
+        if self.number:
+            batch += _stored(self.number - 1, self.older, None)
+            batch += _stored(self.number, self.recent if clean else _NONE, None)
+        else:  # an unknown shard has stored nothing
+            batch += _stored(self.number, _NONE if clean else self.recent, b"")
+        batch.append(_header(self.number + 1, _UNCUT))
+        return Dirt(self.number + 1, _NONE if clean else self.recent, _NONE, _UNCUT)
+
+
+UNKNOWN: Final = Dirt(0, _NONE, frozenset(EVERYTHING), _UNCUT)
+"""The dirt of a shard that an earlier release has written."""
+
+
+def dirt_of(reader: Reader) -> Dirt:
+    """The dirt that an engine has stored."""
+    header = reader.get(mvcc.DIRT[0])
+    if header is None:
+        return UNKNOWN
+    number = int.from_bytes(header[:8])
+    return Dirt(number, _generation(reader, number - 1), _generation(reader, number), header[8:])
+
+
+def common_prefix(first: bytes, last: bytes) -> bytes:
+    """The longest prefix of all keys from `first` to `last`."""
+    length = 0
+    while length < min(len(first), len(last), PREFIX_BYTES) and first[length] == last[length]:
+        length += 1
+    return first[:length]
+
+
+def _place(number: int) -> bytes:
+    return mvcc.DIRT[0] + number.to_bytes(8)
+
+
+def _generation(reader: Reader, number: int) -> frozenset[bytes]:
+    place = _place(number)
+    return frozenset([key[len(place) :] for key, _ in reader.scan(place, _place(number + 1))])
+
+
+def _header(number: int, lengths: bytes) -> Write:
+    return mvcc.DIRT[0], number.to_bytes(8) + lengths
+
+
+def _stored(number: int, prefixes: Collection[bytes], value: bytes | None) -> list[Write]:
+    """Each prefix has a key of its own in the engine, so that a new one costs a few bytes."""
+    place = _place(number)
+    return [(place + prefix, value) for prefix in sorted(prefixes)]
+
+
+def _cut(prefixes: Iterable[bytes], lengths: bytes) -> frozenset[bytes]:
+    return frozenset([prefix[: lengths[prefix[0]]] if prefix else prefix for prefix in prefixes])
+
+
+def _halved(prefixes: frozenset[bytes], lengths: bytes) -> tuple[frozenset[bytes], bytes]:
+    """Shorten the prefixes of the most frequent kind, byte by byte, until half of the room is free."""
+    shorter = bytearray(lengths)
+    while len(prefixes) > PREFIXES_MAX // 2:
+        counts = Counter([prefix[0] for prefix in prefixes if prefix])
+        kind = max([(count, first) for first, count in counts.items()])[1]
+        shorter[kind] = max([len(prefix) for prefix in prefixes if prefix and prefix[0] == kind]) - 1
+        prefixes = _cut(prefixes, bytes(shorter))
+    return prefixes, bytes(shorter)
