@@ -91,8 +91,9 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies usage ways",
     "txn": (
-        "attempt commit conditional_locks coordinator hidden locking lone_change membership newest point_reads "
-        "read_views reader records row_locks rows savepoints scan snapshots spans states transaction undo_log writes"
+        "attempt commit conditional_locks coordinator hidden locking lone_change many_rows membership newest "
+        "point_reads read_views reader records row_locks rows savepoints scan snapshots spans states "
+        "transaction undo_log writes"
     ),
     "txn.stale": "reader store",
 }

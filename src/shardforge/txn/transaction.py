@@ -38,6 +38,7 @@ from shardforge.txn.bulk.streaming import stream, undo_streamed
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, proposal
 from shardforge.txn.escalation import escalate
 from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_in_turn, note_lock, set_back, try_lock_row
+from shardforge.txn.many_rows import try_lock_rows
 from shardforge.txn.point_reads import get_many, try_version, values_at
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
@@ -326,6 +327,9 @@ class Transaction(Reader):
         When a row's leader is remote, the rows after it are asked for in the same round trip, ahead of their turn.
         """
         keys = wanted[start : start + KEYS_A_CALL]
+        if policy is WaitPolicy.BLOCK and (together := try_lock_rows(self, keys, strength)) is not None:
+            result += together
+            return
         router, locks, proposes = self.coordinator.router, self.row_locks, policy is WaitPolicy.PROPOSE
         wish = proposal(strength) if proposes else PLAIN[strength]
         if len(keys) >= _PREFETCH_KEYS_MIN:

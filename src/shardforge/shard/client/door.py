@@ -96,6 +96,16 @@ class Door:
         """Lock keys that were just found vacant. Requires a `lock_epoch`."""
 
     @abstractmethod
+    def try_rows(self, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
+        """Return the newest committed versions of many keys, or None unless each is a row that is at hand (rule R2)."""
+
+    @abstractmethod
+    def try_lock_rows(
+        self, txn: TxnId, step: int, keys: Sequence[bytes], strength: LockStrength, rows: list[tuple[int, bytes]]
+    ) -> bool:
+        """Lock all rows that `try_rows` has just read, or none if any has a holder. Requires a `lock_epoch`."""
+
+    @abstractmethod
     def try_unlock(self, txn: TxnId, key: bytes, kept: LockStrength | None) -> bool:
         """Weaken a lock to the strength `kept`, or release it if that is None."""
 

@@ -20,6 +20,7 @@ from shardforge.shard.leader.locking import VERDICT_SECONDS
 from shardforge.shard.leader.lone_changes import Draft
 from shardforge.shard.leader.reads import INTENTS_MAX
 from shardforge.shard.locks.locks import LockStrength
+from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 
@@ -68,6 +69,30 @@ class LocalLeader(Door):
         holder.step = step
         self.leader.locks.acquire_all(keys, txn, LockStrength.UPDATE)
         holder.locks.set_all(keys, 0)
+
+    def try_rows(self, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
+        leader = self.leader
+        try:
+            if not leader.lease.held() or leader.engine.has_large_values or leader.pending.has_any(keys):
+                return None
+            return mvcc.newest_rows(leader.engine, keys)
+        except DamageError:  # the call for one key waits for the repair
+            return None
+
+    def try_lock_rows(
+        self, txn: TxnId, step: int, keys: Sequence[bytes], strength: LockStrength, rows: list[tuple[int, bytes]]
+    ) -> bool:
+        leader = self.leader
+        others = len(leader.spans) > (txn in leader.spans)
+        if not leader.locks.are_free(keys) or (others and any(leader.meets_spans(txn, key, strength) for key in keys)):
+            return False
+        holder = leader.holder(txn)
+        holder.step = step
+        leader.load.count_all(keys)
+        leader.locks.acquire_all(keys, txn, strength)
+        for place, key in enumerate(keys):
+            holder.locks[key] = rows[place][0]
+        return True
 
     def try_unlock(self, txn: TxnId, key: bytes, kept: LockStrength | None) -> bool:
         holder = self.leader.holders.get(txn)

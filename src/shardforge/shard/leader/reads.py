@@ -204,6 +204,7 @@ def _small_page(leader: Leader, call: ScanSpans) -> Scanned:
 async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
     page = _Page(leader, call)
     parts: list[tuple[list[Pair], bytes]] = []
+    most = INTENTS_MAX if call.remote_filter else min(INTENTS_MAX, max(call.rows_max, SMALL_PAGE_ROWS))
     try:
         for start, end in call.spans:
             leader.count(start)
@@ -211,7 +212,7 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
             overlay: list[KeyValue] = []
             if not page.quiet and leader.pending.visible_in(start, end, call.timestamp):
                 page.close()
-                low, high, values = await _decided_part(leader, start, end, call.timestamp, call.reverse)
+                low, high, values = await _decided_part(leader, start, end, call.timestamp, call.reverse, most)
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
                 count = call.rows_max
                 if 0 < count < len(overlay) and not call.remote_filter:  # or a LIMIT would get all of the intents
@@ -317,7 +318,7 @@ def _filter_of(remote_filters: RemoteFilters, data: bytes) -> Passes | None:
 
 
 async def _decided_part(
-    leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool
+    leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool, most: int = INTENTS_MAX
 ) -> tuple[bytes, bytes, Values]:
     """Wait for a span's open commits. Return its first part, and what is committed there but not in the engine."""
     while True:
@@ -331,21 +332,27 @@ async def _decided_part(
     commits = [commit for commit in commits if commit.touches(low, high)]
     intents: dict[TxnId, Values] = {commit.txn: {} for commit in commits if commit.values is None}
     if intents:
-        low, high = _add_intents(leader, low, high, intents, reverse)
+        low, high = _add_intents(leader, low, high, intents, reverse, most)
     overlay: Values = {}
     for commit in commits:
         values = commit.values
         if values is None:
             overlay.update(intents[commit.txn])
+            commit.is_scanned |= len(intents[commit.txn]) >= SMALL_PAGE_ROWS
         else:
             overlay.update({key: values[key] for key in commit.keys_in(low, high) if key in values})
     return low, high, overlay
 
 
-def _add_intents(shard: ShardReader, low: bytes, high: bytes, found: dict[TxnId, Values], reverse: bool) -> Bounds:
+def _add_intents(
+    shard: ShardReader, low: bytes, high: bytes, found: dict[TxnId, Values], reverse: bool, most: int = INTENTS_MAX
+) -> Bounds:
     """Add the intents of some transactions to `found`; the bounds of the part where these are all. It yields."""
-    left, size = INTENTS_MAX, 0  # those of other transactions count too: they take as long to read
-    for key, intent in shard.intents(low, high, reverse=reverse):
+    left, size = most, 0  # those of other transactions count too: they take as long to read
+    some, reached = ([], low) if reverse else shard.try_intents(low, high, most, SIFTED_BYTES_MAX)
+    if reached > low:
+        high = reached
+    for key, intent in some if reached > low else shard.intents(low, high, reverse=reverse):
         if intent.txn in found:
             found[intent.txn][key] = intent.value
         left, size = left - 1, size + len(intent.value or b"")

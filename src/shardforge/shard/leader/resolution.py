@@ -20,6 +20,8 @@ KEYS_A_STEP = 500
 """Applying so many takes some milliseconds: each is read, removed and written. Each step also costs a sync."""
 BYTES_A_STEP = 2 << 20
 """A step has fewer keys where their values are large."""
+PAUSE_SECONDS = 0.025
+"""After a step beside which a long scan has read the intents. The scan has a client, and shares the thread."""
 
 
 class Resolution:
@@ -80,10 +82,19 @@ class Resolution:
             commit = self._commit()
             if commit is not None:
                 self._leader.pending.release(commit, keys)
-            if step:
+            if step and commit is not None:
+                commit.note_resolved(self._keys, self._at)
+            if step and commit is not None and self._at < len(self._keys) and commit.take_pause():
+                _ = self._leader.tasks.spawn(self._step_after_pause())
+            elif step:
                 self._step(self._leader.propose)
         else:
             self._leader.renew()  # the next tenure finds what is left
+        self._end_if_done()
+
+    async def _step_after_pause(self) -> None:
+        await self._leader.clock.sleep(PAUSE_SECONDS)
+        self._step(self._leader.propose)
         self._end_if_done()
 
     def _end_if_done(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from contextlib import suppress
 from functools import partial
 
 from shardforge.errors import DatabaseError
@@ -20,6 +21,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.recovery import readable_intents
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.state.command import Outcome, Resolve
+from shardforge.storage.damage import DamageError
 
 
 class SpanResolution:
@@ -60,9 +62,17 @@ class SpanResolution:
         await (asyncio.wait(list(self._under_way)) if self._under_way else yield_now())
         self._leader.check()
         self._spans.drop_below(reached)
+        if self._commit is not None and self._spans.bounds and self._commit.take_pause():
+            await self._leader.clock.sleep(resolution.PAUSE_SECONDS)
 
     def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
         """The keys of its first intents in a span, and the bound up to which these are all. It yields."""
+        span, reached = self._leader.descriptor.span, start
+        if span.start <= start and end <= span.end:
+            with suppress(DamageError):  # the other way reads what it can
+                some, reached = self._leader.try_intents(start, end, resolution.KEYS_A_STEP, resolution.BYTES_A_STEP)
+        if reached > start:
+            return [key for key, intent in some if intent.txn == self._txn], reached
         keys: list[bytes] = []
         size = 0
         for seen, (key, intent) in enumerate(readable_intents(self._leader, start, end), 1):

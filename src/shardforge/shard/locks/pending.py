@@ -73,7 +73,11 @@ class PendingCommit:
         """The prefixes of its keys, where the keys are too many to sort."""
         self.spans: KeySpans | None = None
         """The spans in which the unresolved intents lie, if `intents` does not list them."""
+        self.is_scanned = False
+        """Whether a long scan has read its intents since the last step of their resolution."""
         self._sorted = ordered
+        self._resolved = 0
+        """The engine holds the outcome of this many of the sorted keys, from the first on."""
         self._waiters: list[Callable[[], None]] = []
 
     @property
@@ -115,7 +119,7 @@ class PendingCommit:
         if self.places:
             return any(place < end and start[: len(place)] <= place for place in self.places)
         keys = self.sorted_keys()
-        at = bisect_left(keys, start)
+        at = bisect_left(keys, start, self._resolved)
         return at < len(keys) and keys[at] < end
 
     def keys_in(self, start: bytes, end: bytes) -> list[bytes]:
@@ -132,9 +136,23 @@ class PendingCommit:
             return start, end
         keys = self.sorted_keys()
         first, behind = bisect_left(keys, start), bisect_left(keys, end)
+        if first < self._resolved < behind:
+            if not reverse:
+                return start, keys[self._resolved]
+            start, first = keys[self._resolved], self._resolved
         if behind - first <= count:
             return start, end
         return (keys[behind - count], end) if reverse else (start, keys[first + count])
+
+    def note_resolved(self, keys: Sequence[bytes], count: int) -> None:
+        """Note that the first `count` of these keys are resolved. If they are in order, scans pass them from now on."""
+        if keys is self._sorted:
+            self._resolved = min(count, len(keys))
+
+    def take_pause(self) -> bool:
+        """Whether the resolution should let a scan run before its next step. A writer that waits goes first."""
+        scanned, self.is_scanned = self.is_scanned, False
+        return scanned and not self.is_awaited
 
     def sorted_keys(self) -> list[bytes]:
         """The keys in order; sorted when first asked for."""

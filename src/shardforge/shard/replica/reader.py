@@ -192,6 +192,14 @@ class ShardReader(VersionReader):
         """The newest applied rows of a span that has few."""
         return [(key, value) for key, _, value in mvcc.scan(self.machine.engine, start, end, INFINITY)]
 
+    def try_intents(self, start: bytes, end: bytes, count: int, size: int) -> tuple[list[tuple[bytes, Intent]], bytes]:
+        """Return the first intents of a span at once, and the bound up to which these are all.
+
+        The bound is `start` where it takes `intents` to get on.
+        """
+        pairs, reached = mvcc.first_intents(self.engine, start, end, count, size)
+        return [(key, decode_intent(data)) for key, data in pairs], reached
+
     def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:
         """Yield the intents of a span, in key order or in reverse. Other tasks may run in between."""
         for key, data in mvcc.intents(Sparse(self.engine), start, end, reverse=reverse):

@@ -270,8 +270,9 @@ class Application:
                 self._put_versions([(key, values[key]) for key in command.keys], command.timestamp)
             return
         writes: list[KeyValue] = []
+        stored = self._intents_among(command.keys)
         for key in command.keys:
-            data = self._intents.get(key) if key in self._intents else mvcc.intent(self._reader, key)
+            data = self._intents[key] if key in self._intents else stored.get(key) or mvcc.intent(self._reader, key)
             if data is None:
                 continue
             found = decode_intent(data)
@@ -289,6 +290,14 @@ class Application:
                 writes.append((key, found.value))
         if command.timestamp:  # behind all removals, because the engine is quickest with keys that follow each other
             self._put_versions(writes, command.timestamp)
+
+    def _intents_among(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Read ahead for a large transaction. Its intents mostly follow each other, and then need no seek each."""
+        if len(keys) <= RESOLVED_KEYS_MANY or self._reader.has_large_values:
+            return {}
+        return dict(
+            mvcc.first_intents(self._reader, min(keys), max(keys) + b"\x00", len(keys), 2 * mvcc.PORTION_BYTES)[0]
+        )
 
     def _forget(self, command: Forget) -> Outcome:
         self._records[command.anchor, command.txn] = None

@@ -117,10 +117,12 @@ class LargeObjectStore:
             return
         end = offset + len(data)
         for first in range(offset // PAGE, -(-end // PAGE), PORTION):
+            # The garbage collector knows of a replaced page only by its lock. New pages need none.
+            replaces = end - first * PAGE >= PAGE and bool(await self._newest(transaction, oid, first))
             for number in range(first, min(first + PORTION, -(-end // PAGE))):
                 start = number * PAGE
                 piece = data[max(start - offset, 0) : start + PAGE - offset]
-                if len(piece) < PAGE:
+                if replaces or len(piece) < PAGE:
                     place = max(offset - start, 0)
                     old = await self._newest(transaction, oid, number)
                     piece = old[:place].ljust(place, b"\0") + piece + old[place + len(piece) :]

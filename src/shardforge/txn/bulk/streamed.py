@@ -62,6 +62,12 @@ class Streamed:
         """Whether the key may be written by what is not in memory any more. `values` knows for sure."""
         return key in self.keys or key in self.loaded or (key not in self._unwritten and self.spans.covers(key))
 
+    def may_have_any(self, keys: Sequence[bytes]) -> bool:
+        """Whether `may_have` might hold for one of some keys."""
+        if self.keys.has_any(keys) or self.loaded.has_any(keys):
+            return True
+        return self.spans.first_in(min(keys), max(keys) + b"\x00") is not None and any(map(self.may_have, keys))
+
     def forget_keys(self) -> None:
         """Let spans stand for the keys of the intents. It yields."""
         self.spans.add(self.keys)

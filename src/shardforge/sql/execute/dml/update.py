@@ -46,6 +46,7 @@ from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.traces import take_turns
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.many_rows import try_locked_values
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -169,7 +170,9 @@ class LockedSource:
                 for rows in portions(batch):
                     there = await self._locked(rows, run)
                     keys: list[Row] = [(key,) for key in there]
-                    kept.add(seen.fresh(keys, list(there.items()) if self._table is None else keys))
+                    kept.add(
+                        seen.fresh(keys, list(there.items())) if self._table is None else keys
+                    )  # a scan repeats none
                     await run.changed()
                 batch = await _full_batch(source) if len(batch) >= BATCH_ROWS else []
 
@@ -182,6 +185,9 @@ class LockedSource:
         if self._table is None:
             return kept
         row_of = self._table.reader.row
+        values = try_locked_values(run.transaction, keys)
+        if values is not None:
+            return [(key, row_of(key, value)) for key, value in zip(keys, values, strict=True)]
         held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
         return [(lock.key, row_of(lock.key, lock.value)) for lock in held if lock.value is not None]
 
