@@ -33,7 +33,7 @@ PACKAGE: Final = "shardforge"
 COMPILED: Final = {
     "": "ids",
     "adapters": "blocking clock",
-    "encoding": "colocated_keys integer_keys json_texts keys term_keys",
+    "encoding": "accounts colocated_keys integer_keys json_texts keys term_keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats sessions statement_log",
@@ -85,7 +85,7 @@ COMPILED: Final = {
     "sql.statistics": "changes",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",
-    "storage": "gaps mvcc newest_cache version_scan",
+    "storage": "gaps mvcc newest_cache tally version_scan",
     "storage.rocksdb": "engine memory mirror reader snapshot walk",
     "storage.rows": "fields key_columns packing rowcodec",
     "storage.wal": "format index log",

@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple, Protocol, Self
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
+from shardforge.storage.tally import Tally
 
 Pair = tuple[bytes, bytes]
 Write = tuple[bytes, bytes | None]
@@ -289,6 +290,10 @@ class Engine(Readable, Protocol):
 
         What was removed does not count. None: the files hold so little that the pairs are to be read instead.
         """
+        ...
+
+    def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
+        """About how many bytes the versions of some accounts take, within a span of user keys; blocks."""
         ...
 
     def share_before(self, key: bytes) -> float:

@@ -22,6 +22,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Pair, Removals, Write
 from shardforge.storage.mvcc import NOTES
 from shardforge.storage.sst.writer import read_pairs
+from shardforge.storage.tally import Tally, count_pair
 
 _SCAN_CHUNK = 256
 CHECKPOINT_NAME = "pairs"
@@ -151,6 +152,9 @@ class MemoryEngine:
         self._unflushed: list[Sequence[Write]] = []
         self._snapshots: weakref.WeakSet[MemorySnapshot] = weakref.WeakSet()
         self._closed = False
+        self._batches = 0
+        self._tallied: tuple[tuple[bytes, bytes, int], dict[bytes, int]] | None = None
+        """The last tally, with its span and the number of batches that were written before it."""
         self.damage: DamageError | None = None
         """The first damage that anybody met here."""
         self.is_showing = False
@@ -233,6 +237,7 @@ class MemoryEngine:
                         undo[key] = pairs.get(key)
             _apply(pairs, batch)
             self._unflushed.append(tuple(batch))
+            self._batches += 1
 
     @property
     def has_large_values(self) -> bool:
@@ -372,6 +377,7 @@ class MemoryEngine:
             self.spoiled, other.spoiled = other.spoiled, self.spoiled
             self.damage, other.damage = other.damage, self.damage
             self.compacted_damage = other.compacted_damage
+            self._tallied = other._tallied = None
             self.is_showing = other.is_showing = False
 
     def checks(self) -> Iterator[Check]:
@@ -396,6 +402,16 @@ class MemoryEngine:
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
         """None: memory has no files to weigh."""
         return None
+
+    def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
+        """The bytes of the versions of some accounts. Memory has no files that know them, so it adds them up."""
+        asked, known = (start, end, self._batches), self._tallied
+        if known is None or known[0] != asked:
+            known = asked, {}
+            for key, value in self.scan(b"v" + start, b"v" + end):
+                count_pair(known[1], key, len(key) + len(value))
+            self._tallied = known
+        return Tally([known[1].get(account, 0) for account in accounts], True)
 
     def share_before(self, key: bytes) -> float:
         """The share of the keys that lie before `key`."""

@@ -10,7 +10,14 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from shardforge.shard.calls import backup_messages, copy_messages, lock_messages, messages, watch_messages
+from shardforge.shard.calls import (
+    backup_messages,
+    copy_messages,
+    lock_messages,
+    messages,
+    size_messages,
+    watch_messages,
+)
 from shardforge.shard.transport import wire
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
@@ -66,9 +73,8 @@ def test_every_added_field_of_a_descriptor_is_accounted_for() -> None:
 def test_every_call_and_answer_stands_in_its_union() -> None:
     kinds = {
         one
-        for one in (
-            vars(messages) | vars(backup_messages) | vars(watch_messages) | vars(copy_messages) | vars(lock_messages)
-        ).values()
+        for module in (messages, backup_messages, watch_messages, copy_messages, lock_messages, size_messages)
+        for one in vars(module).values()
         if hasattr(one, "__struct_config__") and isinstance(one, type)
     }
     assert {one for one in kinds if one.__struct_config__.tag} == {*get_args(wire.AnyCall), *get_args(wire.AnyAnswer)}

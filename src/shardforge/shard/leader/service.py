@@ -13,6 +13,7 @@ from shardforge.shard.calls import lock_messages, messages
 from shardforge.shard.calls.backup_messages import ReadChangedPortion
 from shardforge.shard.calls.copy_messages import AskReadIndex
 from shardforge.shard.calls.messages import Handler
+from shardforge.shard.calls.size_messages import AskTally
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.leader import bulk_loads, commits, endings, locking, lone_changes, reads, stored, validation
@@ -126,6 +127,7 @@ class Leaders:
             messages.ReadPortion.answered_by(stored.read_portion),
             ReadChangedPortion.answered_by(stored.read_changed_portion),
             messages.Measure.answered_by(stored.measure),
+            AskTally.answered_by(stored.tally),
         )
         self.host.listen(self._on_change)
         self.host.turns.is_alone = client.is_alone

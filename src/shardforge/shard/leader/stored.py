@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from shardforge.ids import INFINITY
-from shardforge.scheduler.yielding import run_preemptible, yield_point
+from shardforge.scheduler.yielding import on_thread, run_preemptible, yield_point
 from shardforge.shard.calls.backup_messages import ReadChangedPortion
 from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadPortion
+from shardforge.shard.calls.size_messages import AskTally, Tallied
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.change_notes import pairs_within
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, amount_of
+from shardforge.storage.tally import Tally
 
 _RESERVED_US: Final = 60_000_000
 """No stored version is this far ahead of the oracle. A load reserves a timestamp some seconds ahead."""
@@ -27,6 +31,19 @@ def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
             part = engine, start, end, owns
             found = found.plus(amount_of([part], rough=call.enough > 0, parts_in_all=call.spans_in_all))
     return found
+
+
+async def stored_tally(engine: Engine, shard: ShardDescriptor, accounts: Sequence[bytes]) -> Tally:
+    """The bytes of some accounts in a replica's engine."""
+    span = shard.span
+    return await run_preemptible(on_thread, lambda: engine.tally(accounts, span.start, span.end))
+
+
+async def tally(leader: Leader, call: AskTally) -> Tallied:
+    """Tell the bytes of some accounts from the metadata of files. It waits for no commit."""
+    found = await stored_tally(leader.engine, leader.replica.descriptor, call.accounts)
+    leader.check()
+    return Tallied(found)
 
 
 async def read_portion(leader: Leader, call: ReadPortion) -> Portion:

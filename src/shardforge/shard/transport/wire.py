@@ -14,6 +14,7 @@ from shardforge.shard.calls import messages as m
 from shardforge.shard.calls.backup_messages import ReadChangedPortion
 from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, ReadIndex, SnapshotTime
 from shardforge.shard.calls.lock_messages import GrantedEach, LockEach, Withdraw
+from shardforge.shard.calls.size_messages import AskTally, Tallied
 from shardforge.shard.calls.watch_messages import Pull, Pulled
 
 T = TypeVar("T")
@@ -29,7 +30,7 @@ AnyCall: TypeAlias = (
     | m.LockRow | m.LockFree | LockEach | m.LockNext | m.LockSpans | m.Unlock | Withdraw
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
-    | m.Stream | m.UndoPrewrite | m.Order | Pull | AskReadIndex | AskSnapshot
+    | m.Stream | m.UndoPrewrite | m.Order | Pull | AskReadIndex | AskSnapshot | AskTally
     | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
 )  # fmt: skip
 AnyAnswer: TypeAlias = (
@@ -38,7 +39,7 @@ AnyAnswer: TypeAlias = (
     | m.Portion | m.Measured | m.ClosedAt | m.Description
     | m.Granted | GrantedEach | m.NextLocked | m.Prewritten | m.Decided | m.PendingTxns
     | m.ChangeMade | m.ChangeDeclined | m.QueryRows
-    | Pulled | m.News | ReadIndex | SnapshotTime
+    | Pulled | m.News | ReadIndex | SnapshotTime | Tallied
 )  # fmt: skip
 
 Envelope: TypeAlias = tuple[ShardId, int, int, bool, m.Call[m.Answer] | None]

@@ -1,18 +1,21 @@
-"""About how many rows and bytes some spans hold. The leader of each shard takes the sample."""
+"""About how many rows and bytes some spans hold. The leader of each shard takes a sample, or asks its files."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import add
 
 from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.calls.messages import Measure
+from shardforge.shard.calls.size_messages import AskTally
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.client.router import R, Router
-from shardforge.shard.leader.stored import stored_amount
+from shardforge.shard.leader.stored import stored_amount, stored_tally
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount
+from shardforge.storage.tally import Tally
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.stale.reader import checked
 
@@ -28,6 +31,24 @@ def _parts(router: Router[R], spans: Sequence[Bounds]) -> dict[R, list[Bounds]]:
         for shard, low, high in router.shards_of(start, end):
             found.setdefault(shard, []).append((low, high))
     return found
+
+
+async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: Sequence[bytes]) -> Tally:
+    """The bytes of some accounts, by one call to each shard that has a part of the spans. Raises: 57P03."""
+    if coordinator.stale is not None:
+        replicas = _parts(coordinator.stale.router, spans)
+        found = [await stored_tally(checked(one, INFINITY).engine, one.descriptor, accounts) for one in replicas]
+    else:
+        while True:  # a shard tells all that it has, so after a split or a merge all are asked again
+            shards = by_shard(coordinator, spans)
+            answers = await ask_all([(shard, AskTally(accounts)) for shard in shards])
+            found = [answer.tally for answer in answers if answer is not None]
+            if len(found) == len(shards):
+                break
+    sizes = [0] * len(accounts)
+    for one in found:
+        sizes = list(map(add, sizes, one.sizes))
+    return Tally(sizes, all(one.complete for one in found))
 
 
 async def amount_in(

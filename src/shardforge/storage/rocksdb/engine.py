@@ -23,6 +23,7 @@ from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine_folders import new_anchor, remove_anchor, remove_logs
 from shardforge.storage.rocksdb.errors import failure
+from shardforge.storage.rocksdb.file_tally import FileTally
 from shardforge.storage.rocksdb.large_values import (
     AHEAD,
     AHEAD_END,
@@ -41,6 +42,7 @@ from shardforge.storage.rocksdb.reader import RocksReader, closed_get
 from shardforge.storage.rocksdb.sizes import FileSizes
 from shardforge.storage.space import file_size, measure
 from shardforge.storage.sst.writer import link_file, link_table
+from shardforge.storage.tally import RecentWrites, Tally
 
 _FLUSH_OVERHEAD: Final = 32 << 10
 """Bytes that a flush writes besides the pairs."""
@@ -93,6 +95,8 @@ class RocksEngine(RocksReader):
         """Whether writes also go into RocksDB's own log, from which mirrors read them."""
         self._errors = 0
         """How many failures in the background are known to be over."""
+        self._recent = RecentWrites()
+        self._file_tally = FileTally()
         shared.add(self)
         try:
             self._large = LargeValues(self.scan_stubs(STUBS, STUBS_END), self.scan_stubs(AHEAD, AHEAD_END))
@@ -166,6 +170,8 @@ class RocksEngine(RocksReader):
     def _prepared(self, batch: Sequence[Write]) -> rocksdict.WriteBatch:
         """RocksDB's copy of a batch."""
         writes = rocksdict.WriteBatch(raw_mode=True)
+        if self._recent.note(batch):
+            self._recent.close_segment(self._unflushed_entries() + len(batch))
         put, delete = writes.put, writes.delete
         for key, value in batch:
             if value is None:
@@ -330,6 +336,20 @@ class RocksEngine(RocksReader):
         """Return a few hundred keys of a span, each with the bytes in files from it to the next. It blocks."""
         return self._sizes().weights(start, end)
 
+    def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
+        """Return about how many bytes the versions of some accounts take, in a span of user keys. It blocks."""
+        recent = self._recent.sizes(self._unflushed_entries())  # first: a flush meanwhile hides nothing
+        try:
+            files = self._database.live_files()
+        except Exception as error:
+            raise self._failure(error, "read metrics") from error
+        stored, complete = self._file_tally.of(self.path, files, (start, end))
+        return Tally([stored.get(account, 0) + recent.get(account, 0) for account in accounts], complete)
+
+    def _unflushed_entries(self) -> int:
+        active = self._figure("rocksdb.num-entries-active-mem-table")
+        return active + self._figure("rocksdb.num-entries-imm-mem-tables")
+
     def share_before(self, key: bytes) -> float:
         """Estimate the part of what is stored that has smaller keys, from 0 to 1."""
         return self._sizes().share_before(key)
@@ -362,6 +382,8 @@ class RocksEngine(RocksReader):
         self._get, other._get = other._get, self._get
         self._large, other._large = other._large, self._large
         self._pieces, other._pieces = other._pieces, self._pieces
+        self._recent, other._recent = other._recent, self._recent
+        self._file_tally, other._file_tally = other._file_tally, self._file_tally
         self.damage, other.damage = other.damage, self.damage
         self._cleared, self._flushed, self._errors = other._cleared, other._flushed, other._errors
         self._cursors, other._cursors = [], []

@@ -28,6 +28,10 @@ _SPREAD: Final = 0x6B90_83D9
 """How the kind of a block counts in its checksum."""
 _TRAILER: Final = struct.Struct("<BI")
 """A block's trailer: its kind, which says how it is compressed, and the checksum."""
+_KEY_TRAILER: Final = 8
+"""Behind each key in a block: the kind of the entry, and its number."""
+_PUT: Final = 1
+_BEHIND_ALL: Final = b"\xff\xff"
 _SNAPPY: Final = 1
 _CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
 _BLOCKS_AT_ONCE: Final = 512
@@ -64,9 +68,9 @@ class Table:
         footer = self._file[-_FOOTER_BYTES:]
         if footer[0] != _XXH3 or not footer.endswith(_TAIL):
             raise UnusualError
-        meta, at = _place(footer, 1)
+        self._meta, at = _place(footer, 1)
         self._index, _ = _place(footer, at)
-        self._parts = {key: _place(value, 0)[0] for key, value in _entries(self._block(meta))}
+        self._parts = {key: _place(value, 0)[0] for key, value in _entries(self._block(self._meta))}
 
     def properties(self) -> dict[bytes, bytes]:
         """The file's properties."""
@@ -97,6 +101,46 @@ class Table:
         lasts, places = self._indexed_blocks(start, end)
         wanted = slice(bisect_left(lasts, start), bisect_left(lasts, end) + 1)
         return [(last, place.size) for last, place in zip(lasts[wanted], places[wanted], strict=True)]
+
+    def data_bytes(self) -> tuple[int, int]:
+        """The bytes of all keys and values, and the bytes that their blocks take in the file."""
+        kept = self.properties()
+        keys, values, count, stored = (
+            _number(kept[b"rocksdb." + name], 0)[0]
+            for name in (b"raw.key.size", b"raw.value.size", b"num.entries", b"data.size")
+        )
+        return keys - _KEY_TRAILER * count + values, stored
+
+    def blocks(self) -> list[tuple[bytes, _Place]]:
+        """An upper bound of the keys, and the place, of each block of pairs. Raises: UnusualError."""
+        return list(zip(*self._indexed_blocks(b"", _BEHIND_ALL), strict=True))
+
+    def pair_sizes(self, places: Sequence[_Place]) -> Iterator[tuple[bytes, int]]:
+        """The key and the bytes of each pair in some blocks, without removals. Raises: UnusualError."""
+        for block in self._blocks(places):
+            for key, value in _entries(block):
+                if key[-_KEY_TRAILER] == _PUT:
+                    yield key[:-_KEY_TRAILER], len(key) - _KEY_TRAILER + len(value)
+
+    def check(self) -> None:
+        """Compare the checksums of all blocks, and see that they make up the whole file. Raises: UnusualError."""
+        kind = self.properties().get(_INDEX_KIND)
+        places = [self._meta, self._index, *self._parts.values()]
+        for name, place in self._parts.items():
+            if name.startswith(b"partitionedfilter."):
+                places += _indexed(self._block(place))[1]
+        below = _indexed(self._block(self._index))[1]
+        places += below
+        if kind == _TWO_LEVELS:
+            places += [place for block in self._blocks(below) for place in _indexed(block)[1]]
+        data, at = memoryview(self._file), 0
+        for start, size in sorted(set(places)):
+            compression, stored = _TRAILER.unpack_from(data, start + size)
+            if start != at or _checksum(data[start : start + size], compression) != stored:
+                raise UnusualError
+            at = start + size + _TRAILER.size
+        if at != len(data) - _FOOTER_BYTES:
+            raise UnusualError
 
     def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_Place]]:
         """Like `_indexed`, for at least the blocks that may have keys of a span. Raises: UnusualError."""

@@ -1,26 +1,41 @@
-"""How many bytes tables, indexes and databases take, by samples that the leaders of their shards take."""
+"""How many bytes tables, indexes and databases take, by what the files of their shards say (`storage.tally`)."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
 
-from shardforge.encoding.keys import meta_key, prefix_end
+from shardforge.encoding.accounts import COLOCATED, account_of
+from shardforge.encoding.keys import meta_key, prefix_end, range_prefix
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import wait_here
-from shardforge.sql.bulk.amounts import amount_in
+from shardforge.ids import Bounds
+from shardforge.scheduler.yielding import wait_here, yield_point
+from shardforge.sql.bulk.amounts import amount_in, tally_in
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.statistics import BLOCK_BYTES
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage.estimation import Amount
+from shardforge.storage.tally import Tally
 from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.stale.store import StaleStore
 
 DEFAULT_TABLESPACE, GLOBAL_TABLESPACE = 1663, 1664
+_TABLES: Final = (b"g", b"s")
+"""The span of the keys of all tables."""
+
+
+def _account(table: Table, index: Index) -> bytes:
+    return account_of(range_prefix(storage_number(table), index.number))
+
+
+def _in_blocks(size: int) -> int:
+    return -(-size // BLOCK_BYTES) * BLOCK_BYTES
 
 
 class Sizes:
@@ -30,6 +45,7 @@ class Sizes:
         self._coordinator = store.coordinator
         self._catalogs = catalogs
         self._snapshot = snapshot
+        self._has_tallies = store.coordinator.client.host.gate.allows(ClusterVersion.V0_5)
 
     def relation(self, oid: int) -> int | None:
         """A table without its indexes, an index, a sequence. A primary key takes nothing: the table is its index."""
@@ -59,8 +75,7 @@ class Sizes:
         for database in self._snapshot.databases():
             if which in (database.id, database.name):
                 catalog = self._catalogs.current(database.name)
-                stored = sum(self._index(table, index) for table in catalog.tables() for index in table.indexes)
-                return stored + sum(self._catalog(kind, database.id) for kind in sorted(set(KIND_OF.values())))
+                return self._tables(catalog) + self._catalog(sorted(set(KIND_OF.values())), database.id)
         if isinstance(which, str):
             raise QueryError(f'database "{which}" does not exist', "3D000")
         return None
@@ -68,7 +83,7 @@ class Sizes:
     def tablespace(self, which: int | str) -> int | None:
         """All databases are in `pg_default`; `pg_global` has what they share. Raises: 42704 for an unknown name."""
         if which in (GLOBAL_TABLESPACE, "pg_global"):
-            return self._catalog("database", 0) + self._catalog("role", 0)
+            return self._catalog(("database", "role"), 0)
         if which in (DEFAULT_TABLESPACE, "pg_default"):
             return sum(self.database(database.id) or 0 for database in self._snapshot.databases())
         if isinstance(which, str):
@@ -80,18 +95,55 @@ class Sizes:
         found = self._entries(table, table.indexes[0])
         return found.rows, max(found.versions - found.rows, 0)
 
-    def _catalog(self, kind: str, database_id: int) -> int:
-        """The descriptors of one kind of objects."""
-        start = meta_key("catalog", kind, database_id)
-        return wait_here(amount_in(self._coordinator, [(start, prefix_end(start))])).bytes
+    def _catalog(self, kinds: Iterable[str], database_id: int) -> int:
+        """The descriptors of some kinds of objects."""
+        starts = [meta_key("catalog", kind, database_id) for kind in kinds]
+        spans = [(start, prefix_end(start)) for start in starts]
+        if self._has_tallies:
+            return sum(self._tally(spans, [account_of(start) for start in starts]).sizes)
+        return wait_here(amount_in(self._coordinator, spans)).bytes
+
+    def _tables(self, catalog: CatalogSnapshot) -> int:
+        """All tables and indexes of a database, by one call to each shard."""
+        if not self._has_tallies:
+            return sum(self._index(table, index) for table in catalog.tables() for index in table.indexes)
+        accounts: list[bytes] = []
+        colocated: list[tuple[Table, Index]] = []
+        for table in catalog.tables():
+            yield_point()
+            for index in table.indexes:
+                if table.sharding.kind == "colocated" and IndexSpace(table, index).kind == "colocated":
+                    colocated.append((table, index))
+                else:
+                    accounts.append(_account(table, index))
+        if colocated and self._databases_with_shard_keys() == 1:
+            accounts.append(COLOCATED)
+            least, colocated = len(colocated) * BLOCK_BYTES, []  # each of these is rounded up when it is asked for
+        else:
+            least = 0
+        sizes = self._tally([_TABLES], accounts).sizes if accounts else []
+        return least + sum(map(_in_blocks, sizes)) + sum(self._index(table, index) for table, index in colocated)
+
+    def _databases_with_shard_keys(self) -> int:
+        catalogs = (self._catalogs.current(database.name) for database in self._snapshot.databases())
+        return sum(any(table.sharding.kind == "colocated" for table in one.tables()) for one in catalogs)
 
     def _index(self, table: Table, index: Index) -> int:
         """In whole blocks, since whoever divides the size by that of a block takes 0 for an empty table.
 
-        A sample may miss all rows of a table that lie between those of others, so such a table has a block at least.
+        Files cannot tell apart the tables with a shard key, so a sample does. It may miss all rows of a table that lie
+        between those of others, so such a table has a block at least.
         """
-        least = 1 if table.sharding.kind == "colocated" else 0
-        return max(-(-self._entries(table, index).bytes // BLOCK_BYTES), least) * BLOCK_BYTES
+        space = IndexSpace(table, index)
+        least = BLOCK_BYTES if table.sharding.kind == "colocated" else 0
+        if self._has_tallies and space.kind != "colocated":
+            (size,), complete = self._tally(space.whole(), [_account(table, index)])
+            if size or complete:
+                return max(_in_blocks(size), least)
+        return max(_in_blocks(self._entries(table, index).bytes), least)
+
+    def _tally(self, spans: Sequence[Bounds], accounts: Sequence[bytes]) -> Tally:
+        return wait_here(tally_in(self._coordinator, spans, accounts))
 
     def _entries(self, table: Table, index: Index) -> Amount:
         space = IndexSpace(table, index)

@@ -1,0 +1,104 @@
+"""The bytes of each account in RocksDB's files. A file never changes, so each is looked at once.
+
+A file of one account tells its bytes in its properties, and any other in its index.
+Only the blocks in which one account ends and another begins are opened, and no more than `MIXED_MAX` of a file.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from threading import Lock
+from typing import Any, Final, NamedTuple
+
+from shardforge.encoding.accounts import account_of, is_one_account
+from shardforge.ids import Bounds
+from shardforge.storage.tally import count_pair, user_key_at
+
+MIXED_MAX: Final = 256
+
+log = logging.getLogger("shardforge.storage")
+
+
+class Sizes(NamedTuple):
+    """The bytes of some files by account."""
+
+    by_account: Counter[bytes]
+    complete: bool
+
+
+class FileTally:
+    """The tally of the files of one instance. Any thread may ask."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._span: Bounds = (b"", b"")
+        self._files: dict[str, Sizes] = {}
+        self._sum = Sizes(Counter(), True)
+
+    def of(self, folder: Path, files: Sequence[Mapping[str, Any]], span: Bounds) -> Sizes:
+        """The sizes within a span of user keys. After a split, the files also hold keys of the other half."""
+        with self._lock:
+            known = self._files if span == self._span else {}
+            if span == self._span and known.keys() == {file["name"] for file in files}:
+                return self._sum
+            found = {file["name"]: known.get(file["name"]) or _sizes(folder, file, span) for file in files}
+            total: Counter[bytes] = Counter()
+            for sizes in found.values():
+                total.update(sizes.by_account)
+            self._span, self._files = span, found
+            self._sum = Sizes(total, all(sizes.complete for sizes in found.values()))
+            return self._sum
+
+
+def _sizes(folder: Path, file: Mapping[str, Any], span: Bounds) -> Sizes:
+    try:
+        return _read(folder / file["name"].lstrip("/"), file["start_key"], file["end_key"], span)
+    except Exception as error:  # noqa: BLE001 - it was compacted meanwhile, or only RocksDB can read it
+        log.debug("the index of %s is not read: %r", file["name"], error)
+        sizes: Counter[bytes] = Counter()
+        for key in (file["start_key"], file["end_key"]):
+            count_pair(sizes, key, file["size"] // 2)
+        return Sizes(sizes, False)
+
+
+def _read(path: Path, first: bytes, last: bytes, span: Bounds) -> Sizes:
+    from shardforge.storage.sst.reader import Table  # it loads pyarrow, which a node without files does not need
+
+    table = Table(path)
+    raw, stored = table.data_bytes()
+    sizes: Counter[bytes] = Counter()
+    account = _account_between(first, last, span)
+    if account is not None:
+        sizes[account] = raw
+        return Sizes(sizes, True)
+    mixed, low = [], first
+    for high, place in table.blocks():
+        account = _account_between(low, high, span)
+        if account is None:
+            mixed.append(place)
+        else:
+            sizes[account] += place.size * raw // stored
+        low = high
+    opened = mixed if len(mixed) <= MIXED_MAX else [mixed[n * len(mixed) // MIXED_MAX] for n in range(MIXED_MAX)]
+    found: dict[bytes, int] = {}
+    for key, size in table.pair_sizes(opened):
+        if span[0] <= key[user_key_at(key) :] < span[1]:
+            count_pair(found, key, size)
+    sizes.update({account: size * len(mixed) // len(opened) for account, size in found.items()})
+    return Sizes(sizes, len(opened) == len(mixed))
+
+
+def _account_between(low: bytes, high: bytes, span: Bounds) -> bytes | None:
+    """The account of all of an engine's keys from one to the other; None if they may have several."""
+    at = user_key_at(low)
+    if at != user_key_at(high):
+        return None
+    if not at:
+        return b"" if high < b"v" else None
+    low, high = low[at:], high[at:]
+    if high < span[0] or low >= span[1]:
+        return b""
+    return account_of(low) if span[0] <= low and high < span[1] and is_one_account(low, high) else None
