@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import os
-from unittest.mock import patch
+from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
+from shardforge.shard.replica import staging
 from shardforge.shard.replica.member import GroupMember
 from shardforge.shard.snapshot import fetch
 from shardforge.shard.snapshot.fetch import Fetch
+from shardforge.shard.snapshot.pins import Pins
 from shardforge.sim import cluster
 from shardforge.sim.run import Report, simulate
 from shardforge.storage.engine import Engine
@@ -75,6 +78,30 @@ def test_a_build_that_cuts_the_log_behind_a_snapshot_is_noticed() -> None:
         run_scene(_copy_beside_writes)
 
 
+async def _copy_of_a_later_state(cluster: Cluster) -> None:
+    """Entries are applied between the announcement of each snapshot and its checkpoint."""
+    files = Pins.files
+
+    async def late(*arguments: Any) -> Any:
+        await asyncio.sleep(0.05)
+        return await files(*arguments)
+
+    with patch.object(Pins, "files", late), patch.object(Fetch, "pull", side_effect=AssertionError("pairs")):
+        await _copy_beside_writes(cluster)
+
+
+def test_files_that_are_later_than_their_announcement_are_installed_as_what_they_are() -> None:
+    run_scene(_copy_of_a_later_state)
+
+
+@pytest.mark.mutant
+@pytest.mark.interpreted
+def test_a_build_that_takes_files_for_the_announced_state_is_noticed() -> None:
+    credulous = patch.object(staging, "as_fetched", lambda announced, _term, _staged: announced)
+    with credulous, pytest.raises(AssertionError):
+        run_scene(_copy_of_a_later_state)
+
+
 _pull = Fetch.pull
 
 
@@ -90,5 +117,5 @@ async def _pull_what_comes(fetching: Fetch, node: NodeId, shard: ShardId, pin: i
 def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)
-    with patch.object(Fetch, "pull", _pull_what_comes):
+    with patch.object(Fetch, "pull", _pull_what_comes), patch.object(Pins, "files", AsyncMock(return_value=[])):
         assert_noticed(minutes=0.15, workload="tickets", faults=("snapshot",), by="replicas differ")

@@ -320,6 +320,7 @@ class Node:
             self._blocking,
             self.peering.calls,
             self.operations.leader_of,
+            lambda: None if self.instance is None else self.instance.workers,
         )
         founders = {NodeId(n): address for n, address in founding.nodes.items()}
         self.lifecycle = Lifecycle(

@@ -122,14 +122,12 @@ async def test_a_snapshot_is_counted_at_both_ends(three: Three):
     )
     assert at_first == (0, 0)
     pin = int(shard.machine.pin_state())
-    piece, last = await shard.machine.snapshot_piece(pin, b"", NodeId(2))
-    assert last, "it is small"
-    staged = taker.host.replicas[1].files.stage()
-    await taker.host._with.fetch.pull(NodeId(controller_node.id), shard.id, pin, staged)
+    files = taker.host.replicas[1].files
+    staged = await taker.host._with.fetch.state(NodeId(controller_node.id), shard.id, pin, files)
+    stored = sum(len(key) + len(value) for key, value in staged.scan(b"", b"\xff"))
     sent, received = controller_node.metrics(), taker.metrics()
     assert sent["snapshots_sent_total"] == received["snapshots_received_total"] == 1
-    assert sent["snapshot_bytes_sent_total"] == len(piece)
-    assert received["snapshot_bytes_received_total"] == len(piece)
+    assert sent["snapshot_bytes_sent_total"] == received["snapshot_bytes_received_total"] > stored > 0
 
 
 def test_other_threads_get_metrics_of_the_loop_or_none_soon(monkeypatch, caplog):

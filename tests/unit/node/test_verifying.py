@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.controller import digests
 from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Verification, Watch
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.replica.replica import Replica
+from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
@@ -187,3 +191,27 @@ async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch)
     await ask(three, controller_node.id, WATCH, far)
     with pytest.raises(ConsensusError, match="has not applied"):
         await ask(three, controller_node.id, TAKE, far)
+
+
+@given_by(on_three)
+async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: Three, *, monkeypatch):
+    """The checkpoint is slow, so it would hold later entries if these did not wait for it."""
+    session = session_of(await three.controller())
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
+    take = Workers.take
+
+    async def take_late(workers: Workers) -> Work:
+        await asyncio.sleep(0.02)
+        return await take(workers)
+
+    async def load() -> None:
+        for value in range(0, 100_000, 20):
+            await run(session, f"INSERT INTO t SELECT generate_series({value}, {value + 19})")
+
+    monkeypatch.setattr(digests, "WORKER_BYTES", 0)
+    monkeypatch.setattr(Workers, "take", take_late)
+    monkeypatch.setattr(digests, "on_threads", AsyncMock(side_effect=AssertionError("pairs are read in the node")))
+    writer = asyncio.create_task(load())
+    found = await verified(three, 1)
+    await cancel_all([writer])
+    assert (found["equal"], found["complete"]) == (True, True), found

@@ -2,7 +2,7 @@
 
 Any node passes the question to the controller, and that to the shard's leader. The leader names an entry a little
 ahead, has every member watch for it, and drives the log there; whoever applies it keeps the engine's state of that
-moment and digests that in the background. State machines that are equal at an entry are equal byte for byte, applied
+moment and digests that (`digests`). State machines that are equal at an entry are equal byte for byte, applied
 index and membership included, so any difference is damage or a mistake of ours.
 A member that was past the entry before it watched is asked again, with an entry farther ahead.
 Source: CockroachDB's consistency checker, which has replicas compute a checksum at one command of the log.
@@ -11,7 +11,6 @@ Source: CockroachDB's consistency checker, which has replicas compute a checksum
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -23,13 +22,16 @@ from msgspec.structs import asdict
 from shardforge.cluster.goal import nodes_of
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.controller.digests import begin_in_worker, digest_of, is_for_worker
 from shardforge.ports import Blocking
 from shardforge.rpc.calls import NOTHING, Calls, Method, R
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
+from shardforge.sql.bulk.workers import Workers
+from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Snapshot
 from shardforge.storage.files import off_loop
-from shardforge.storage.mvcc import NOTES
+from shardforge.versions import ClusterVersion
 
 VERIFY_SECONDS = 300.0
 TAKE_SECONDS = 240.0
@@ -37,9 +39,6 @@ ARRIVE_SECONDS = 20.0
 """How long a member may take to apply the entry."""
 AHEAD = (4, 32, 256, 2048)
 """How far ahead the entry is, in each attempt."""
-STRETCH_BYTES = 1 << 20
-"""The bytes that are digested at a time on a thread."""
-_START, _END = b"", b"\xff"
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -52,9 +51,7 @@ class Watch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True):
-    """A summary of a replica's data: a BLAKE2b of all keys and values with their lengths, and how many and how long
-    they are.
-    """
+    """A summary of a replica's data: a hash of all keys and values, how many pairs there are, and their bytes."""
 
     digest: str
     pairs: int
@@ -67,6 +64,10 @@ COMPARE = Method("verify.led", ShardId, dict[str, Any], VERIFY_SECONDS)
 """Asks a shard's leader for it."""
 WATCH = Method("digest.watch", Watch, NOTHING, 2.0)
 """Asks a node to keep a shard's state at an entry to come; refused when that entry is applied already."""
+WATCH_BLOCKS = Method("digest.watch-blocks", Watch, NOTHING, 2.0, ClusterVersion.V0_5)
+"""Asks the same, for the digest that can be computed from blocks."""
+PREPARE = Method("digest.prepare", ShardId, NOTHING, 5.0, ClusterVersion.V0_5)
+"""Asks a node to flush a shard's engine, so that the checkpoint at the entry holds the next one up only briefly."""
 TAKE = Method("digest.take", Watch, Digest, TAKE_SECONDS)
 """Asks for the digest of the state that was kept."""
 
@@ -74,39 +75,18 @@ TAKE = Method("digest.take", Watch, Digest, TAKE_SECONDS)
 class _Kept:
     """A state that is to be digested; one a shard."""
 
-    def __init__(self, index: int) -> None:
+    def __init__(self, index: int, *, is_old: bool) -> None:
         self.index = index
+        self.is_old = is_old
+        self.in_worker: asyncio.Task[Summary | None] | None = None
         self.state: asyncio.Future[Snapshot] = asyncio.get_running_loop().create_future()
 
     def close(self) -> None:
         if self.state.done() and not self.state.cancelled():
             self.state.result().close()
         self.state.cancel()
-
-
-async def digest_of(state: Snapshot, blocking: Blocking) -> Digest:
-    """The digest of a state, a stretch at a time."""
-    hashed = hashlib.blake2b(digest_size=16)
-    pairs = size = 0
-
-    def stretch(start: bytes) -> bytes | None:
-        """Take in the pairs from `start`; where to go on, None at the end."""
-        nonlocal pairs, size
-        before = size
-        for key, value in state.scan(start, _END):
-            if key.startswith(NOTES[0]):  # each replica has its own
-                continue
-            hashed.update(len(key).to_bytes(4) + len(value).to_bytes(4) + key + value)
-            pairs += 1
-            size += len(key) + len(value)
-            if size - before >= STRETCH_BYTES:
-                return key + b"\x00"
-        return None
-
-    place: bytes | None = _START
-    while place is not None:
-        place = await off_loop(blocking, partial(stretch, place), "read a shard")
-    return Digest(hashed.hexdigest(), pairs, size)
+        if self.in_worker is not None:
+            self.in_worker.cancel()
 
 
 class Verification:
@@ -118,16 +98,20 @@ class Verification:
         blocking: Blocking,
         calls: Calls,
         leader: Callable[[ShardId], NodeId | None],
+        workers: Callable[[], Workers | None],
     ) -> None:
         """`leader`: who leads a shard, as the controller knows. Raises QueryError: there is no such shard."""
         self._host = host
         self._blocking = blocking
         self._calls = calls
         self._leader = leader
+        self._workers = workers
         self._kept: dict[ShardId, _Kept] = {}
         calls.serve(VERIFY, self._on_verify)
         calls.answer(COMPARE, self._led)
-        calls.answer(WATCH, self._watch)
+        calls.answer(PREPARE, self._prepare)
+        calls.answer(WATCH, partial(self._watch, is_old=True))
+        calls.answer(WATCH_BLOCKS, partial(self._watch, is_old=False))
         calls.answer(TAKE, self._take)
 
     # ---- asked of this node ----------------------------------------------------------------------
@@ -154,15 +138,23 @@ class Verification:
 
     # ---- a member's part -------------------------------------------------------------------------
 
-    async def _watch(self, wanted: Watch) -> None:
+    async def _prepare(self, shard: ShardId) -> None:
+        replica, workers = self._host.find(shard), self._workers()
+        if replica is not None and workers is not None and is_for_worker(replica.machine, workers):
+            await off_loop(self._blocking, replica.machine.engine.flush, "flush a shard")
+
+    async def _watch(self, wanted: Watch, *, is_old: bool) -> None:
         replica = self._host.find(wanted.shard)
         if replica is None or replica.failure is not None:
             raise StorageError(f"shard {wanted.shard} is not whole on node {self._host.node}")
-        kept = _Kept(wanted.index)
+        kept = _Kept(wanted.index, is_old=is_old)
 
         def keep() -> None:
             if not kept.state.done():
                 kept.state.set_result(replica.machine.engine.snapshot())
+                workers = None if is_old else self._workers()
+                if workers is not None and is_for_worker(replica.machine, workers):
+                    kept.in_worker = begin_in_worker(replica.machine, workers)
 
         if not replica.machine.when_applied(wanted.index, keep):
             raise StorageError(f"entry {wanted.index} is applied already", "55000")
@@ -183,7 +175,7 @@ class Verification:
         try:
             async with asyncio.timeout(ARRIVE_SECONDS):
                 state = await asyncio.shield(kept.state)
-            return await digest_of(state, self._blocking)
+            return Digest(*await digest_of(state, kept.in_worker, self._blocking, is_old=kept.is_old))
         except TimeoutError as error:
             message = f"node {self._host.node} has not applied entry {wanted.index}"
             raise ConsensusError(message) from error
@@ -196,9 +188,13 @@ class Verification:
         nodes = sorted(nodes_of(replica.group.members))
         wanted = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
+        watch = WATCH
+        if self._host.gate.allows(WATCH_BLOCKS.since):
+            watch = WATCH_BLOCKS
+            await asyncio.gather(*(_outcome(self._calls.to(node, PREPARE, replica.id)) for node in nodes))
         for ahead in AHEAD:
             wanted = Watch(replica.id, replica.group.last_index + ahead)
-            asked = [self._calls.to(node, WATCH, wanted) for node in nodes]
+            asked = [self._calls.to(node, watch, wanted) for node in nodes]
             answers = await asyncio.gather(*map(_outcome, asked))
             failed = {node: one for node, one in zip(nodes, answers, strict=True) if isinstance(one, DatabaseError)}
             if not any(error.sqlstate == "55000" for error in failed.values()):

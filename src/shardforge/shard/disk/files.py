@@ -30,12 +30,14 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Engine, EngineError
+from shardforge.storage.file_sets import MEMORY, Export, Import, MemoryExport, MemoryImport
 from shardforge.storage.files import OsFiles, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.engine_folders import DATA, new_folder, remove, remove_others
 from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksExport, RocksImport
 from shardforge.storage.space import segment_size
 from shardforge.storage.wal.log import RaftLog
 
@@ -56,6 +58,8 @@ class ReadOnly(msgspec.Struct, frozen=True):
 class ShardFiles(ABC):
     """One replica's storage. Every method blocks. The defaults are for storage without files, which needs no repair."""
 
+    kind: str
+    """The kind of files that it exports and receives."""
     damage: DamageError | None = None
     """The damage that was found outside the engine and the log."""
 
@@ -87,6 +91,14 @@ class ShardFiles(ABC):
     @abstractmethod
     def stage(self) -> Engine:
         """Make an empty engine beside the present one. It ends by `install`, `replace` or `drop`."""
+
+    @abstractmethod
+    def export(self, engine: Engine) -> Export:
+        """Make files of the engine's present state, for another node. Raises StorageError, OSError."""
+
+    @abstractmethod
+    def receive(self) -> Import:
+        """Return what makes a staged engine of another node's files. This method does not block."""
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine that is not installed."""
@@ -127,6 +139,8 @@ class ShardFiles(ABC):
 class MemoryFiles(ShardFiles):
     """A replica that lives and dies with the process."""
 
+    kind = MEMORY
+
     def __init__(
         self, engine: MemoryEngine | None = None, log: MemoryLog | None = None, shelf: Shelf | None = None
     ) -> None:
@@ -153,6 +167,14 @@ class MemoryFiles(ShardFiles):
     def stage(self) -> Engine:
         """An empty engine."""
         return MemoryEngine()
+
+    def export(self, engine: Engine) -> Export:
+        """The engine's pairs as one file."""
+        return MemoryExport(engine)
+
+    def receive(self) -> Import:
+        """A place for such a file."""
+        return MemoryImport()
 
     def install(self, staged: Engine, old: Engine, log: ShardLog) -> Engine:
         """Put the staged engine in the old one's place."""
@@ -184,6 +206,8 @@ Shelf: TypeAlias = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
 
 class DiskFiles(ShardFiles):
     """A replica in its folder of the data directory."""
+
+    kind = ROCKSDB
 
     def __init__(self, directory: DataDirectory, shard: int, memory: SharedMemory, compression: Compression) -> None:
         self._directory = directory
@@ -224,6 +248,14 @@ class DiskFiles(ShardFiles):
     def stage(self) -> Engine:
         """An empty engine in a folder of its own."""
         return self._engine(new_folder(self._folder.path))
+
+    def export(self, engine: Engine) -> Export:
+        """A checkpoint in a folder of its own, which the next start removes if it is still there."""
+        return RocksExport(engine, new_folder(self._folder.path))
+
+    def receive(self) -> Import:
+        """A folder of its own for the files."""
+        return RocksImport(new_folder(self._folder.path), self._engine)
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine and its folder."""

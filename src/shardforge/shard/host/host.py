@@ -135,7 +135,7 @@ class Host:
             options,
             self.counters,
             self.peers,
-            Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate)),
+            Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate), self.gate),
             randomness,
             self._failed,
             self._changed,
@@ -151,7 +151,7 @@ class Host:
             self.gate,
         )
         network.on_lost(self._on_lost)
-        States(network, self.find, self.snapshots)
+        States(network, clock, self.find, self.snapshots)
 
     # ---- which replicas --------------------------------------------------------------------------
 

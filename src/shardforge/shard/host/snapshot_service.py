@@ -6,19 +6,35 @@ from collections.abc import Callable
 
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.ports import Network
-from shardforge.rpc.calls import unpack
+from shardforge.ports import Clock, Network
+from shardforge.rpc.calls import pack, unpack
 from shardforge.shard.replica.replica import Replica
-from shardforge.shard.snapshot.transfer import METHOD, PRESENT, Pull, SnapshotCounters
+from shardforge.shard.snapshot.transfer import (
+    FILE_PIECE,
+    LIST_FILES,
+    METHOD,
+    PRESENT,
+    TAKEN,
+    Pull,
+    PullFile,
+    PullFiles,
+    SnapshotCounters,
+)
 
 
 class States:
     """Serves the states of one node's replicas."""
 
-    def __init__(self, network: Network, find: Callable[[ShardId], Replica | None], counters: SnapshotCounters) -> None:
+    def __init__(
+        self, network: Network, clock: Clock, find: Callable[[ShardId], Replica | None], counters: SnapshotCounters
+    ) -> None:
+        self._clock = clock
         self._find = find
         self._counters = counters
         network.serve(METHOD, self._on_pull)
+        network.serve(LIST_FILES, self._on_list)
+        network.serve(FILE_PIECE, self._on_file_piece)
+        network.serve(TAKEN, self._on_taken)
         network.serve(PRESENT, self._on_present)
 
     def _found(self, shard: ShardId) -> Replica:
@@ -27,12 +43,34 @@ class States:
             raise StorageError(f"shard {shard} is not here", "55000")
         return replica
 
+    def _now(self) -> float:
+        return self._clock.monotonic_ns() / 1e9
+
     async def _on_pull(self, sender: NodeId, body: bytes) -> bytes:
         pull = unpack(body, Pull)
-        piece, last = await self._found(pull.shard).machine.snapshot_piece(pull.pin, pull.after, sender)
+        piece, last = await self._found(pull.shard).machine.pins.piece(pull.pin, pull.after, sender, self._now())
         self._counters.sent_bytes += len(piece)
         self._counters.sent += last
         return piece
+
+    async def _on_list(self, sender: NodeId, body: bytes) -> bytes:
+        pull = unpack(body, PullFiles)
+        listed = pack(await self._found(pull.shard).machine.pins.files(pull.pin, pull.kind, sender, self._now()))
+        self._counters.sent_bytes += len(listed)
+        return listed
+
+    async def _on_file_piece(self, sender: NodeId, body: bytes) -> bytes:
+        pull = unpack(body, PullFile)
+        pins = self._found(pull.shard).machine.pins
+        piece = await pins.file_piece(pull.pin, pull.name, pull.offset, sender, self._now())
+        self._counters.sent_bytes += len(piece)
+        return piece
+
+    async def _on_taken(self, sender: NodeId, body: bytes) -> bytes:
+        pull = unpack(body, PullFiles)
+        self._found(pull.shard).machine.pins.taken(pull.pin, sender, self._now())
+        self._counters.sent += 1
+        return b""
 
     async def _on_present(self, _sender: NodeId, body: bytes) -> bytes:
         replica = self._found(ShardId(int(body)))

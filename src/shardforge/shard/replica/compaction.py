@@ -98,6 +98,11 @@ class Compactor:
         self._emptied += spans
         self._begin()
 
+    def installed(self) -> None:
+        """Note that another node's files have taken the engine's place. They hold what that node had not compacted."""
+        self._looked = False
+        self.cleared(self._machine.outside)
+
     def _begin(self) -> None:
         if (self._wanted or self._emptied) and not self.busy:
             self._task = asyncio.create_task(self._run(), name=f"tidy-{self._machine.id}")

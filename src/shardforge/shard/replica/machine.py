@@ -7,13 +7,14 @@ Invariant: each entry is applied once, and only an entry or a whole snapshot cha
 
 from __future__ import annotations
 
+import asyncio
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import Bounds, NodeId, ShardId
 from shardforge.raft.messages import Entry, EntryKind
 from shardforge.scheduler.yielding import on_thread, run_preemptible
 from shardforge.shard.disk.files import ShardFiles
@@ -21,7 +22,7 @@ from shardforge.shard.disk.full_disk import Room
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.proposals import Proposals
-from shardforge.shard.snapshot.transfer import Pins
+from shardforge.shard.snapshot.pins import Pins
 from shardforge.shard.state.application import Application, Prepared, nothing_prepared
 from shardforge.shard.state.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.state.description import described, is_sealed
@@ -34,6 +35,7 @@ from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Write
+from shardforge.storage.file_sets import Export
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
 from shardforge.versions import ClusterVersion
@@ -46,6 +48,8 @@ WRITE_BYTES = 64
 """What a write costs a mirror besides its value. Deletions and most index entries have none."""
 STOPPED_SECONDS = 0.005
 """While the engine slows writes down or stops them, it is asked again at this interval."""
+DEAD_SHARE_MAX = 0.75
+"""Files are not sent while more than this part of them belongs to other shards, as it may just after some splits."""
 
 _LAST: Final = object()
 
@@ -98,6 +102,8 @@ class StateMachine:
         self.room = Room(context.clock, context.blocking, context.disk)
         self.pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
+        self.pauses: list[asyncio.Future[None]] = []
+        """The next entry is applied only when these are done."""
         self.engine, self.log = opened
         self.notes = ChangeNotes(self.engine)
         self._gate = context.gate
@@ -330,19 +336,48 @@ class StateMachine:
         self._moments.setdefault(index, []).append(seen)
         return True
 
+    def pause_until(self, done: asyncio.Future[None]) -> None:
+        """Keep the engine as it is for a moment. Only what `when_applied` calls may ask for that."""
+        self.pauses.append(done)
+
+    async def sit_out_pauses(self) -> None:
+        """Return when the next entry may be applied."""
+        await asyncio.wait(self.pauses)
+        self.pauses = []
+
     # ---- the state as a whole --------------------------------------------------------------------
 
     def pin_state(self) -> bytes:
         """Keep the present state for another node, and return the number by which that node pulls it."""
-        return str(self.pins.pin(self.engine, self._clock.monotonic_ns() / 1e9)).encode()
+        exporter = None if self.writing_in_steps else partial(self._export, self.cleared)
+        return str(self.pins.pin(self.engine, self._clock.monotonic_ns() / 1e9, exporter)).encode()
 
     def pin_applied_state(self) -> bytes | None:
         """Pin the state as of `applied`. Return None while a thread writes an entry, as the engine may be ahead."""
         return None if self.writing_in_steps else self.pin_state()
 
-    async def snapshot_piece(self, pin: int, after: bytes, node: NodeId) -> tuple[bytes, bool]:
-        """Return the next piece of a pinned state for the node that pulls it, and whether it is the last piece."""
-        return await self.pins.piece(pin, after, node, self._clock.monotonic_ns() / 1e9)
+    async def _export(self, cleared: int, kind: str) -> Export | None:
+        """Make files of the present state, while entries go on being applied. Return None where pairs serve better.
+
+        `cleared` is that counter at the time of the pin. An entry empties its spans before its batch is written, and
+        files of the moment between would lack rows, such as those of a split's child.
+        """
+        engine = self.engine
+        if kind != self.files.kind or self.installing or self.damage is not None:
+            return None
+        if sum(await self._blocking.run(partial(engine.dead_bytes, self.outside))) > DEAD_SHARE_MAX * self.size_bytes:
+            return None
+        export = await self._blocking.run(partial(self.files.export, engine))
+        if self.cleared == cleared and self.engine is engine and self.damage is None:
+            return export
+        await self._blocking.run(export.close)
+        return None
+
+    @property
+    def outside(self) -> list[Bounds]:
+        """The engine's spans of the versions of other shards. Its files hold some from a split until a compaction."""
+        span = self.descriptor.span
+        return [mvcc.versions_of(start, end) for start, end in ((b"", span.start), (span.end, b"\xff")) if start < end]
 
     def exchange(self, other: Engine) -> None:
         """Go on with the contents of another engine, which gets the present ones. Readers notice nothing."""
@@ -392,6 +427,7 @@ class StateMachine:
         self.pins.close()
         self._cache_memory.leave(self.cache)
         self.log.close()
+        await self.pins.wait_for_removals()
         await run_preemptible(on_thread, self.engine.close)  # it may wait for a compaction
 
 

@@ -167,9 +167,8 @@ class Repair:
     async def _fetched(self) -> Engine:
         """Rebuild this replica's engine from another member's state. Raises DatabaseError."""
         machine, files, blocking = self._machine, self._machine.files, self._with.blocking
-        staged = await blocking.run(files.stage)
+        staged = await self._with.fetch.present(self._others(), machine.id, files)
         try:
-            await self._with.fetch.present(self._others(), machine.id, staged)
             state = applied_of(staged)
             await self._applied(state.index)
             if self._log.term(state.index) != state.term:
@@ -228,17 +227,18 @@ class Repair:
         if damage is None or not self._may_fetch():
             raise damage or DamageError("data is damaged")
         self._leaps = True
-        staged = await blocking.run(machine.files.stage)
+        staged: Engine | None = None
         try:
             async with asyncio.timeout(SECONDS_MAX):
-                await self._with.fetch.present(self._others(), machine.id, staged)
+                staged = await self._with.fetch.present(self._others(), machine.id, machine.files)
             reached = applied_of(staged)
             if reached.index <= machine.applied:
                 await self._replay(staged)
             entries = self._ahead(reached)
             await blocking.run(partial(machine.files.replace, staged, machine.engine))
         except (DatabaseError, OSError) as error:
-            await blocking.run(partial(machine.files.drop, staged))
+            if staged is not None:
+                await blocking.run(partial(machine.files.drop, staged))
             _log.info("shard %d: no other node has its data: %s", machine.id, error)
             raise damage from None
         finally:

@@ -373,6 +373,7 @@ class Replica:
         await self.repair.give_way(partial(self.group.install, snapshot))
         self._record_due = True
         self.flusher.installed()
+        self.compactions.installed()
         self.flusher.logged(self._writer.append(ready))
         await self._writer.sync()
 
@@ -399,6 +400,9 @@ class Replica:
 
     def _apply_next(self, apply: Message) -> bool:
         """Apply the next committed entries, or tell the core that all are applied. Return whether to go on at once."""
+        if self.machine.pauses:
+            self._wait_for(self.machine.sit_out_pauses)
+            return True
         if self.machine.state.term != self.led_term and self._node.is_leader:
             self._begin_serving()
         start = self.machine.applied + 1 - apply.entries[0].index
@@ -436,6 +440,8 @@ class Replica:
         for entry in entries:
             if entry.index <= self.machine.applied:
                 continue  # the engine was replaced by one that has it
+            if self.machine.pauses:
+                await self.machine.sit_out_pauses()
             commands = self._proposals.commands_of(entry)
             # A load is slowed down where it is sent.
             await self.machine.wait_for_engine(max(0, len(entry.data) - piece_bytes(commands)))

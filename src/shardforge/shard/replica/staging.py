@@ -9,16 +9,33 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from shardforge.errors import DatabaseError
+from msgspec.structs import replace
+
+from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.messages import Message, Snapshot
 from shardforge.scheduler.waiting import finished
 from shardforge.shard.disk.files import ShardFiles
+from shardforge.shard.log.consensus import membership_of
 from shardforge.shard.snapshot.fetch import Fetch
+from shardforge.shard.state.command import applied_of
 from shardforge.storage.engine import Engine
 
 log = logging.getLogger("shardforge.shard")
+
+
+def as_fetched(announced: Snapshot, term: int, staged: Engine) -> Snapshot:
+    """Describe the state that has come for a message of a term. It may be later than the announced one.
+
+    The sender might as well have announced the later state, unless it had lost its term by then. Raises StorageError.
+    """
+    state = applied_of(staged)
+    if state.index == announced.index:
+        return announced
+    if state.index < announced.index or state.term > term:
+        raise StorageError("its state does not fit its announcement", "55000")
+    return Snapshot(state.index, state.term, membership_of(staged), announced.data)
 
 
 class SnapshotStager:
@@ -59,11 +76,10 @@ class SnapshotStager:
         await finished([before])
         staged: Engine | None = None
         try:
-            staged = await self._blocking.run(self._files.stage)
-            sender = NodeId(message.sender)
-            await self._fetch.pull(sender, self._shard, int(snapshot.data), staged)
+            staged = await self._fetch.state(NodeId(message.sender), self._shard, int(snapshot.data), self._files)
+            snapshot = as_fetched(snapshot, message.term, staged)
             self._staged = (snapshot.index, staged)
-            if fetched(message):
+            if fetched(replace(message, snapshot=snapshot)):
                 staged = None
             else:
                 self._staged = None

@@ -2,20 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
+from typing import Protocol, TypeVar
+
+from msgspec.structs import replace
 
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
-from shardforge.rpc.calls import pack
-from shardforge.shard.snapshot.transfer import METHOD, PRESENT, Pull, SnapshotCounters, unpack_piece
+from shardforge.rpc.calls import pack, unpack
+from shardforge.shard.snapshot.transfer import (
+    FILE_PIECE,
+    LIST_FILES,
+    METHOD,
+    PRESENT,
+    TAKEN,
+    Pull,
+    PullFile,
+    PullFiles,
+    SnapshotCounters,
+    unpack_bytes,
+    unpack_piece,
+)
 from shardforge.storage.engine import Engine
+from shardforge.storage.file_sets import Import, ListedFile
+from shardforge.storage.files import off_loop
+from shardforge.versions import ClusterVersion, VersionGate
+
+T = TypeVar("T")
 
 TIMEOUT_SECONDS = 5.0
 ATTEMPTS = 4
 """The attempts at one piece, with pauses between them. After the last, the leader starts again with a newer state."""
 PAUSE_SECONDS = 0.25
+TAKEN_SECONDS = 0.5
+_UNREADABLE = ("XX001", "58030")
+"""The SQLSTATEs of a file that is damaged, and of one that a disk does not give back."""
+
+log = logging.getLogger("shardforge.shard")
 
 
 class Pace:
@@ -35,11 +62,27 @@ class Pace:
         self._free = max(self._free, now) + size / self._rate
 
 
+class Staging(Protocol):
+    """Where a replica keeps a state that is on its way. `ShardFiles` is one."""
+
+    @property
+    def kind(self) -> str: ...
+    def receive(self) -> Import: ...
+    def stage(self) -> Engine: ...
+    def drop(self, staged: Engine) -> None: ...
+
+
 class Fetch:
     """Pulls snapshots for the replicas of one node."""
 
     def __init__(
-        self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: Pace
+        self,
+        network: Network,
+        blocking: Blocking,
+        clock: Clock,
+        counters: SnapshotCounters,
+        pace: Pace,
+        gate: VersionGate,
     ) -> None:
         """All its snapshots share the `pace`."""
         self._pace = pace
@@ -47,23 +90,22 @@ class Fetch:
         self._network = network
         self._blocking = blocking
         self._clock = clock
+        self._gate = gate
 
-    async def pull(self, node: NodeId, shard: ShardId, pin: int, staged: Engine) -> None:
-        """Fill `staged` with the state that `node` keeps as `pin`. Raises DatabaseError when it could not be had."""
+    async def state(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine:
+        """Return a staged engine with the state that `node` keeps as `pin`, or a later one. Raises DatabaseError."""
         self._counters.receiving += 1
-        after, last = b"", False
         try:
-            while not last:
-                pairs, last = await self._piece(node, Pull(shard, pin, after))
-                if pairs:
-                    after = pairs[-1][0]
-                    await self._blocking.run(partial(staged.write, pairs))
+            staged = await self._from_files(node, shard, pin, staging)
+            if staged is None:
+                staged = await self._from_pairs(node, shard, pin, staging)
         finally:
             self._counters.receiving -= 1
         self._counters.received += 1
+        return staged
 
-    async def present(self, nodes: Iterable[NodeId], shard: ShardId, staged: Engine) -> None:
-        """Fill `staged` with the present state of a shard on the first of the nodes that has it whole."""
+    async def present(self, nodes: Iterable[NodeId], shard: ShardId, staging: Staging) -> Engine:
+        """Return a staged engine with the present state of a shard, from the first of the nodes that has it whole."""
         refusal: DatabaseError = StorageError(f"no other node has shard {shard}", "55000")
         for node in nodes:
             try:
@@ -71,19 +113,76 @@ class Fetch:
             except DatabaseError as error:
                 refusal = error
             else:
-                await self.pull(node, shard, int(pin), staged)
-                return
+                return await self.state(node, shard, int(pin), staging)
         raise refusal
 
-    async def _piece(self, node: NodeId, pull: Pull) -> tuple[list[tuple[bytes, bytes]], bool]:
-        body = pack(pull)
+    # ---- files -----------------------------------------------------------------------------------
+
+    async def _from_files(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine | None:
+        """Return None where pairs have to be pulled instead."""
+        if not self._gate.allows(ClusterVersion.V0_5):
+            return None
+        whole = pack(PullFiles(shard, pin, staging.kind))
+        files = await self._ask(node, LIST_FILES, whole, lambda answer: unpack(answer, list[ListedFile]))
+        if not files:
+            return None
+        target = staging.receive()
+        try:
+            await self._on_disk(partial(target.begin, files))
+            for file in files:
+                await self._pull_file(node, PullFile(shard, pin, file.name, 0), file, target)
+            staged = await self._on_disk(target.finish)
+            with suppress(DatabaseError):  # the sender lets the files go by itself, a little later
+                await self._network.call(node, TAKEN, whole, TAKEN_SECONDS)
+        except BaseException as error:
+            await self._blocking.run(target.drop)
+            if not isinstance(error, DatabaseError) or error.sqlstate not in _UNREADABLE:
+                raise
+            # The sender reads pairs through its engine, which notices damage and has it repaired.
+            log.warning("shard %d is pulled from node %d as pairs: %s", shard, node, error)
+            return None
+        return staged
+
+    async def _pull_file(self, node: NodeId, pull: PullFile, file: ListedFile, target: Import) -> None:
+        while True:
+            data = await self._ask(node, FILE_PIECE, pack(pull), unpack_bytes)
+            await self._on_disk(partial(target.write, file, pull.offset, data))
+            pull = replace(pull, offset=pull.offset + len(data))
+            if pull.offset >= file.size:
+                return
+
+    async def _on_disk(self, work: Callable[[], T]) -> T:
+        return await off_loop(self._blocking, work, "store a snapshot")
+
+    # ---- pairs -----------------------------------------------------------------------------------
+
+    async def _from_pairs(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine:
+        staged = await self._blocking.run(staging.stage)
+        try:
+            await self.pull(node, shard, pin, staged)
+        except BaseException:
+            await self._blocking.run(partial(staging.drop, staged))
+            raise
+        return staged
+
+    async def pull(self, node: NodeId, shard: ShardId, pin: int, staged: Engine) -> None:
+        """Fill `staged` with the pairs of the state that `node` keeps as `pin`. Raises DatabaseError."""
+        after, last = b"", False
+        while not last:
+            pairs, last = await self._ask(node, METHOD, pack(Pull(shard, pin, after)), unpack_piece)
+            if pairs:
+                after = pairs[-1][0]
+                await self._blocking.run(partial(staged.write, pairs))
+
+    async def _ask(self, node: NodeId, method: str, body: bytes, unpacked: Callable[[bytes], T]) -> T:
+        """Make a call when the pace allows it, and repeat it if its answer is lost or damaged."""
         for attempt in range(ATTEMPTS):
             await self._clock.sleep(self._pace.wait(self._now()))
             try:
-                answer = await self._network.call(node, METHOD, body, TIMEOUT_SECONDS)
+                answer = await self._network.call(node, method, body, TIMEOUT_SECONDS)
                 self._counters.received_bytes += len(answer)
                 self._pace.took(len(answer), self._now())
-                return unpack_piece(answer)
+                return unpacked(answer)
             except DatabaseError as error:
                 if error.sqlstate == "55000" or attempt + 1 == ATTEMPTS:
                     raise

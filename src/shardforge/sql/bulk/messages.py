@@ -287,6 +287,12 @@ class Renumbered(msgspec.Struct, frozen=True):
     """Why the page cannot be read."""
 
 
+class DigestRequest(msgspec.Struct, frozen=True, tag=True):
+    """The copy of an engine is digested, to be compared with other replicas."""
+
+    path: str
+
+
 class Gathered(msgspec.Struct, frozen=True):
     """The next Arrow files of such a job; "" where there is none."""
 
@@ -332,5 +338,12 @@ class Sorted(msgspec.Struct, frozen=True):
 
 
 Request: TypeAlias = (
-    LoadRequest | EncodeRequest | CopyRequest | CheckRequest | ColumnsRequest | PagesRequest | RestoreRequest
+    LoadRequest
+    | EncodeRequest
+    | CopyRequest
+    | CheckRequest
+    | ColumnsRequest
+    | PagesRequest
+    | RestoreRequest
+    | DigestRequest
 )

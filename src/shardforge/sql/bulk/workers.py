@@ -29,9 +29,11 @@ from shardforge.errors import StorageError
 from shardforge.ports import Blocking
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.heap import trim
+from shardforge.sql.bulk.digesting import Digesting
 from shardforge.sql.bulk.messages import (
     CheckRequest,
     ColumnsRequest,
+    DigestRequest,
     EncodeRequest,
     LoadRequest,
     PagesRequest,
@@ -92,7 +94,7 @@ class Worker(Protocol):
         ...
 
 
-def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns | Paging | Restoring:
+def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns | Paging | Restoring | Digesting:
     if isinstance(request, PagesRequest | RestoreRequest):
         from shardforge.sql.bulk.backups import Paging, Restoring
 
@@ -106,6 +108,8 @@ def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns | 
         return Load(request)
     if isinstance(request, CheckRequest):
         return Checking(request)
+    if isinstance(request, DigestRequest):
+        return Digesting(request)
     if isinstance(request, ColumnsRequest):
         return Columns(request)
     return Encode(request) if isinstance(request, EncodeRequest) else Copying(request)

@@ -1,0 +1,120 @@
+"""How a member digests the state of its replica for `consistency_check`.
+
+A worker reads the blocks of a checkpoint. A thread reads the pairs of a small replica, which gives the same digest.
+The thread also takes over where the worker fails, so that the replica's own engine meets the damage and is repaired.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Protocol
+
+from shardforge.errors import DatabaseError
+from shardforge.ports import Blocking
+from shardforge.scheduler.waiting import settle
+from shardforge.shard.replica.machine import StateMachine
+from shardforge.sql.bulk.messages import DigestRequest
+from shardforge.sql.bulk.workers import Workers
+from shardforge.storage.digest import Digester, Summary, replicated
+from shardforge.storage.engine import Pair, Snapshot
+from shardforge.storage.files import off_loop
+
+STRETCH_BYTES = 1 << 20
+"""The bytes that are digested at a time on a thread."""
+WORKER_BYTES = 4 << 20
+"""A thread has digested a smaller replica before a worker has begun."""
+_START, _END = b"", b"\xff"
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class TakesPairs(Protocol):
+    """One way to digest pairs."""
+
+    def add(self, pairs: Sequence[Pair]) -> None: ...
+    def summary(self) -> Summary: ...
+
+
+class PairDigester:
+    """The digest that nodes of release 0.4 compute: a BLAKE2b of each pair with its lengths."""
+
+    def __init__(self) -> None:
+        self._hashed = hashlib.blake2b(digest_size=16)
+        self._pairs = self._size = 0
+
+    def add(self, pairs: Sequence[Pair]) -> None:
+        """Take some pairs."""
+        for key, value in pairs:
+            self._hashed.update(len(key).to_bytes(4) + len(value).to_bytes(4) + key + value)
+            self._size += len(key) + len(value)
+        self._pairs += len(pairs)
+
+    def summary(self) -> Summary:
+        """The summary of all pairs so far."""
+        return Summary(self._hashed.hexdigest(), self._pairs, self._size)
+
+
+async def on_threads(state: Snapshot, digester: TakesPairs, blocking: Blocking) -> Summary:
+    """Digest the pairs of a state, a stretch at a time."""
+
+    def stretch(start: bytes) -> bytes | None:
+        """Take in the pairs from `start` on. Return where to go on, or None at the end."""
+        pairs, size = [], 0
+        for pair in state.scan(start, _END):
+            pairs.append(pair)
+            size += len(pair[0]) + len(pair[1])
+            if size >= STRETCH_BYTES:
+                break
+        digester.add(replicated(pairs))
+        return pairs[-1][0] + b"\x00" if size >= STRETCH_BYTES else None
+
+    place: bytes | None = _START
+    while place is not None:
+        place = await off_loop(blocking, partial(stretch, place), "read a shard")
+    return digester.summary()
+
+
+def is_for_worker(machine: StateMachine, workers: Workers) -> bool:
+    """Whether a worker can digest a replica, and is worth it."""
+    return workers.available and machine.size_bytes >= WORKER_BYTES
+
+
+def begin_in_worker(machine: StateMachine, workers: Workers) -> asyncio.Task[Summary | None]:
+    """Have a worker digest the present state. The task gives None if that has failed.
+
+    Call it between two entries. The next one waits until the checkpoint is made.
+    """
+    linked: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    task = asyncio.create_task(_in_worker(machine, machine.applied, workers, partial(settle, linked, None)))
+    task.add_done_callback(lambda _: settle(linked, None))
+    machine.pause_until(linked)
+    return task
+
+
+async def _in_worker(machine: StateMachine, index: int, workers: Workers, linked: Callable[[], None]) -> Summary | None:
+    try:
+        async with await workers.take() as work:
+            path = work.folder / "copy"
+            await off_loop(work.blocking, partial(machine.engine.checkpoint, path), "read a shard")
+            is_that_state = machine.applied == index and not machine.installing
+            linked()
+            if not is_that_state:
+                return None
+            await work.begin(DigestRequest(str(path)))
+            found: Summary = await work.call("digest", kind=Summary)
+            return found
+    except DatabaseError as error:
+        log.info("shard %d is not digested by a worker: %s", machine.id, error)
+        return None
+
+
+async def digest_of(
+    state: Snapshot, in_worker: asyncio.Task[Summary | None] | None, blocking: Blocking, *, is_old: bool
+) -> Summary:
+    """The summary of a state, which a worker may be digesting. `is_old` asks for the digest of release 0.4."""
+    found = None if in_worker is None else await in_worker
+    return found or await on_threads(state, PairDigester() if is_old else Digester(), blocking)

@@ -1,0 +1,174 @@
+"""The sender's side of a snapshot: the states of one replica that other nodes are pulling."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import TypeAlias, TypeVar
+
+from shardforge.errors import StorageError
+from shardforge.ids import NodeId
+from shardforge.ports import Blocking
+from shardforge.shard.snapshot.transfer import END, PIECE_BYTES, packed_bytes, packed_pieces
+from shardforge.storage.engine import Engine, Snapshot
+from shardforge.storage.file_sets import Export, ListedFile
+from shardforge.storage.files import off_loop
+
+T = TypeVar("T")
+
+IDLE_SECONDS = 10.0
+"""How long a pinned state that nobody pulls is kept."""
+PULLED_SECONDS = 2.0
+"""How long a state is kept that was pulled to its end: its receiver is about to say that it has it."""
+
+Exporter: TypeAlias = Callable[[str], Awaitable[Export | None]]
+"""Makes files of a kind, of the pinned state or a later one. None says that pairs have to be pulled instead."""
+
+log = logging.getLogger("shardforge.shard")
+
+
+@dataclass(slots=True)
+class _Pinned:
+    state: Snapshot
+    used_at: float
+    exporter: Exporter | None
+    export: asyncio.Task[Export | None] | None = None
+    """It outlives the call that has begun it, because a flush may take longer than a caller waits."""
+    busy: bool = False
+    pulled: bool = False
+    node: NodeId | None = None
+    """The node that pulls the state; None before its first call."""
+
+    def forgotten(self, now: float) -> bool:
+        """Whether it is not pulled any more."""
+        limit = PULLED_SECONDS if self.pulled else IDLE_SECONDS
+        return not self.busy and now - self.used_at > limit
+
+
+class Pins:
+    """The pinned states. Each call for one raises StorageError 55000 when it is not kept any more."""
+
+    def __init__(self, blocking: Blocking, piece_bytes: int = PIECE_BYTES) -> None:
+        self._blocking = blocking
+        self._piece_bytes = piece_bytes
+        self._pinned: dict[int, _Pinned] = {}
+        self._numbers = count(1)
+        self._removals: list[asyncio.Task[None]] = []
+
+    def pin(self, engine: Engine, now: float, exporter: Exporter | None = None) -> int:
+        """Keep the engine's present state, and return its number."""
+        number = next(self._numbers)
+        self._pinned[number] = _Pinned(engine.snapshot(), now, exporter)
+        return number
+
+    def _used(self, number: int, node: NodeId, now: float) -> _Pinned:
+        pinned = self._pinned.get(number)
+        if pinned is None:
+            raise StorageError("the snapshot is not kept any more", "55000")
+        pinned.node, pinned.used_at = node, now
+        return pinned
+
+    async def _read(self, pinned: _Pinned, read: Callable[[], T]) -> T:
+        if pinned.busy:
+            raise StorageError("a piece of the snapshot is being read", "55006")
+        pinned.busy = True
+        try:
+            return await off_loop(self._blocking, read, "read a snapshot")
+        finally:
+            pinned.busy = False
+
+    async def piece(self, number: int, after: bytes, node: NodeId, now: float) -> tuple[bytes, bool]:
+        """The next piece of pairs, and whether it is the last. Raises 55006: in use, 58030: the disk fails."""
+        pinned = self._used(number, node, now)
+        self._remove_files(pinned)
+        piece, pinned.pulled = await self._read(pinned, partial(_read_pairs, pinned.state, after, self._piece_bytes))
+        return piece, pinned.pulled
+
+    async def files(self, number: int, kind: str, node: NodeId, now: float) -> list[ListedFile]:
+        """List the files of a state, which the first call makes. There are none if pairs have to be pulled."""
+        pinned = self._used(number, node, now)
+        if pinned.exporter is None:
+            return []
+        if pinned.export is None:
+            pinned.export = asyncio.ensure_future(_exported(pinned.exporter, kind))
+        export = await asyncio.shield(pinned.export)
+        return [] if export is None else list(export.files)
+
+    async def file_piece(self, number: int, name: str, offset: int, node: NodeId, now: float) -> bytes:
+        """The piece of a listed file that begins at an offset. Raises as `piece`."""
+        pinned = self._used(number, node, now)
+        export = pinned.export.result() if pinned.export is not None and pinned.export.done() else None
+        size = None if export is None else dict(export.files).get(name)
+        if export is None or size is None or not 0 <= offset <= size:
+            raise StorageError("the snapshot has no such file", "55000")
+        wanted = min(self._piece_bytes, size - offset)  # a file of pieces may have grown since
+        return await self._read(pinned, partial(_read_file, export, name, offset, wanted))
+
+    def taken(self, number: int, node: NodeId, now: float) -> None:
+        """Note that a node has made an engine of a state's files."""
+        pinned = self._used(number, node, now)
+        pinned.pulled = True
+        self._remove_files(pinned)
+
+    def pullers(self) -> set[NodeId]:
+        """The nodes that pull the states which are pinned now."""
+        return {pinned.node for pinned in self._pinned.values() if pinned.node is not None}
+
+    def expire(self, now: float) -> bool:
+        """Let go what nobody has pulled for a while, and return whether there was any."""
+        old = [number for number, pinned in self._pinned.items() if pinned.forgotten(now)]
+        for number in old:
+            self._release(number)
+        return bool(old)
+
+    def close(self) -> None:
+        """Let everything go."""
+        for number in list(self._pinned):
+            self._release(number)
+
+    async def wait_for_removals(self) -> None:
+        """Return when the files of the states that were let go are removed."""
+        if self._removals:
+            await asyncio.wait(self._removals)
+
+    def _release(self, number: int) -> None:
+        pinned = self._pinned.pop(number)
+        pinned.state.close()
+        self._remove_files(pinned)
+
+    def _remove_files(self, pinned: _Pinned) -> None:
+        export, pinned.export, pinned.exporter = pinned.export, None, None
+        if export is not None:
+            removal = asyncio.ensure_future(self._remove(export))
+            self._removals.append(removal)
+            removal.add_done_callback(self._removals.remove)
+
+    async def _remove(self, making: asyncio.Task[Export | None]) -> None:
+        try:
+            if (export := await making) is not None:
+                await self._blocking.run(export.close)
+        except OSError as error:
+            log.info("the files of a snapshot stay until the next start: %s", error)
+
+
+async def _exported(exporter: Exporter, kind: str) -> Export | None:
+    try:
+        return await exporter(kind)
+    except (StorageError, OSError) as error:  # pairs need no room, and no file that holds only what was removed
+        log.info("a snapshot is sent as pairs, because its files cannot be had: %s", error)
+        return None
+
+
+def _read_pairs(state: Snapshot, after: bytes, piece_bytes: int) -> tuple[bytes, bool]:
+    return next(packed_pieces(state.scan(after + b"\x00", END), piece_bytes))
+
+
+def _read_file(export: Export, name: str, offset: int, size: int) -> bytes:
+    data = export.read(name, offset, size)
+    if len(data) != size:
+        raise OSError(f"the file {name} has become shorter")
+    return packed_bytes(data)

@@ -1,0 +1,22 @@
+"""The job that digests the copy of an engine, for `cluster verify`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from shardforge.sql.bulk.messages import DigestRequest
+from shardforge.storage.digest import Summary, summary_of_copy
+
+
+class Digesting:
+    """Reads all pairs of a copy."""
+
+    def __init__(self, request: DigestRequest) -> None:
+        self._path = Path(request.path)
+
+    def digest(self) -> Summary:
+        """The summary of the copy. Raises StorageError."""
+        return summary_of_copy(self._path)
+
+    def close(self) -> None:
+        """Do nothing: the copy is open only while it is read."""

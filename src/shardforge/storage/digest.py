@@ -1,0 +1,99 @@
+"""The digest of an engine's pairs, which does not depend on how they lie in files or in which blocks they come.
+
+Four streams are hashed apart: the keys, the values, and the lengths of each. So a block of columns needs no step for
+each pair. The hash is XXH3 of 128 bits, which finds accidents and does not stand up to an attacker.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from xxhash import xxh3_128
+
+from shardforge.storage.engine import Pair
+from shardforge.storage.mvcc import NOTES
+
+if TYPE_CHECKING:
+    from shardforge.storage.sst.pairs import Pairs
+
+_VERSIONS: Final = b"v"
+_END: Final = b"\xff"
+_PAIRS_AT_ONCE: Final = 4096
+
+
+class Summary(NamedTuple):
+    """The digest of some pairs, their number, and their bytes."""
+
+    digest: str
+    pairs: int
+    size: int
+
+
+class Digester:
+    """Takes pairs in the order of their keys."""
+
+    def __init__(self) -> None:
+        self._keys, self._key_lengths = xxh3_128(), xxh3_128()
+        self._values, self._value_lengths = xxh3_128(), xxh3_128()
+        self._pairs = self._size = 0
+
+    def add(self, pairs: Sequence[Pair]) -> None:
+        """Take some pairs."""
+        for side, (stream, lengths) in enumerate(
+            ((self._keys, self._key_lengths), (self._values, self._value_lengths))
+        ):
+            parts = [pair[side] for pair in pairs]
+            stream.update(joined := b"".join(parts))
+            lengths.update(struct.pack(f"<{len(parts)}i", *map(len, parts)))
+            self._size += len(joined)
+        self._pairs += len(pairs)
+
+    def add_columns(self, pairs: Pairs) -> None:
+        """Take pairs that are columns."""
+        import numpy as np
+
+        from shardforge.storage.rows.rowblocks import bytes_at
+
+        rows = pairs.values
+        values = bytes_at(rows.data, rows.starts, rows.ends - rows.starts)
+        for column, stream, lengths in (
+            (pairs.keys, self._keys, self._key_lengths),
+            (values, self._values, self._value_lengths),
+        ):
+            _, offsets, data = column.buffers()
+            starts = np.frombuffer(offsets, np.int32)[column.offset : column.offset + len(column) + 1]
+            first, end = int(starts[0]), int(starts[-1])
+            if end > first:
+                stream.update(memoryview(data)[first:end])
+            lengths.update(np.diff(starts).astype("<i4").tobytes())
+            self._size += end - first
+        self._pairs += len(pairs.keys)
+
+    def summary(self) -> Summary:
+        """The summary of all pairs so far."""
+        streams = self._keys, self._key_lengths, self._values, self._value_lengths
+        return Summary(xxh3_128(b"".join(one.digest() for one in streams)).hexdigest(), self._pairs, self._size)
+
+
+def replicated(pairs: Sequence[Pair]) -> list[Pair]:
+    """The pairs without the notes, of which each replica has its own."""
+    return [pair for pair in pairs if not NOTES[0] <= pair[0] < NOTES[1]]
+
+
+def summary_of_copy(path: Path) -> Summary:
+    """The summary of an engine's checkpoint, from the blocks of its files. It blocks. Raises StorageError."""
+    from shardforge.storage.rocksdb.checkpoints import open_copy
+    from shardforge.storage.sst.long_scans import pairs_between
+
+    copy, digester = open_copy(path), Digester()
+    try:
+        for pairs in copy.engine.batches(b"", _VERSIONS, _PAIRS_AT_ONCE):  # only the engine knows the pieces among them
+            digester.add(replicated(pairs))
+        for columns in pairs_between(copy, _VERSIONS, _END, _PAIRS_AT_ONCE):
+            digester.add_columns(columns)
+    finally:
+        copy.engine.close()
+    return digester.summary()

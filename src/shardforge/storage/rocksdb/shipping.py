@@ -1,0 +1,120 @@
+"""A RocksDB instance as a set of files (`storage.file_sets`): a checkpoint at the sender, a new folder at the receiver.
+
+Invariant: no engine comes of damaged files. The receiver compares the checksum of every block that it has written, and
+of every piece in a file of pieces. It also sees that the MANIFEST names exactly the tables that came.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from threading import Lock
+from typing import Final
+
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine
+from shardforge.storage.file_sets import ListedFile
+from shardforge.storage.files import OsFiles, no_space
+from shardforge.storage.rocksdb.engine_folders import remove
+from shardforge.storage.rocksdb.options import files_of
+from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END
+from shardforge.storage.space import measure
+
+ROCKSDB: Final = "rocksdb"
+_NAME: Final = re.compile(r"[0-9]+\.(sst|pieces)|MANIFEST-[0-9]+|CURRENT")
+"""The files that make up a state. The receiver has options of its own, and RocksDB's logs never count."""
+
+
+class RocksExport:
+    """A checkpoint, which takes no room until the engine has compacted its files."""
+
+    def __init__(self, engine: Engine, folder: Path) -> None:
+        """Raises StorageError, OSError."""
+        self._folder = folder
+        try:
+            engine.checkpoint(folder)
+            found = sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name))
+            self.files = [ListedFile(path.name, path.stat().st_size) for path in found]
+        except BaseException:
+            self.close()
+            raise
+
+    def read(self, name: str, offset: int, size: int) -> bytes:
+        """Up to `size` bytes of a listed file. Raises OSError."""
+        return OsFiles().read(self._folder / name, offset, size)
+
+    def close(self) -> None:
+        """Remove the checkpoint."""
+        remove(self._folder)
+
+
+class RocksImport:
+    """A folder that becomes a staged engine's."""
+
+    def __init__(self, folder: Path, open_engine: Callable[[Path], Engine]) -> None:
+        self._folder = folder
+        self._open_engine = open_engine
+        self._files = OsFiles()
+        self._lock = Lock()
+        self._tables: set[str] = set()
+        self._engine: Engine | None = None
+        self._dropped = False
+
+    def begin(self, files: Sequence[ListedFile]) -> None:
+        """Make the folder, unless the disk has no room for the files."""
+        if not all(_NAME.fullmatch(file.name) for file in files):
+            raise DamageError("another node has listed a file that no engine has")
+        if measure(self._folder.parent).free < sum(file.size for file in files):
+            raise no_space()
+        self._tables = {file.name for file in files if file.name.endswith(".sst")}
+        with self._lock:
+            if not self._dropped:
+                self._folder.mkdir(mode=0o700)
+
+    def write(self, file: ListedFile, offset: int, data: bytes) -> None:
+        """Add the next bytes of a file. After its last ones, make it durable and check it."""
+        files, path, is_last = self._files, self._folder / file.name, offset + len(data) == file.size
+        with self._lock:
+            descriptor = files.open(path, create=not offset)
+            try:
+                files.write(descriptor, data, offset)
+                if is_last:
+                    files.sync(descriptor)
+            finally:
+                files.close(descriptor)
+        if is_last and file.name in self._tables:
+            _check_table(path)
+
+    def finish(self) -> Engine:
+        """Open the complete files as an engine. Raises DamageError."""
+        with self._lock:
+            self._files.sync_folder(self._folder)
+            self._files.sync_folder(self._folder.parent)
+            try:
+                named = {path.name for path, _, _ in files_of(self._folder)}
+            except Exception as error:
+                raise DamageError(f"the files of another node cannot be opened: {error}") from error
+            if named != self._tables:
+                raise DamageError("the MANIFEST of another node does not name its files")
+            engine = self._engine = self._open_engine(self._folder)
+            for _ in engine.scan(PIECES, PIECES_END):
+                pass  # reading a piece compares its checksum
+            return engine
+
+    def drop(self) -> None:
+        """Close the engine, if there is one, and remove the folder."""
+        with self._lock:
+            self._dropped = True
+            if self._engine is not None:
+                self._engine.close()
+            remove(self._folder)
+
+
+def _check_table(path: Path) -> None:
+    from shardforge.storage.sst.reader import Table  # it loads pyarrow, which takes a moment
+
+    try:
+        Table(path).check()
+    except Exception as error:  # damaged places and lengths fail in many ways
+        raise DamageError(f"the file {path.name} of another node is damaged, or has an unknown form") from error
