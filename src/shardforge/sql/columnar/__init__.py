@@ -3,6 +3,7 @@
     queries     the entry point, to which the executor hands a query
     copy        the tables of the copy: filled in the background, then kept up by the change feed
     filling     reads a table's rows into the copy, or compares them with what it has
+    shapes      decides whether a table of the copy can follow a change of its columns in place
     keeper      copies large tables before anybody asks, and lets others rest or go; `known_tables` finds them
     sharing     lets the other processes of a machine use the copy of its first one
     database    DuckDB's file, connections and threads

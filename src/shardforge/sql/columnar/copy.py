@@ -3,6 +3,8 @@
 A *watched* table is at one timestamp. Before a query reads it, what has changed since then is *folded* in: the old
 rows go, the new ones come, in one transaction of DuckDB. A query that has begun keeps the state that it saw.
 
+Added and dropped columns are followed in place (`shapes`), whether the table is watched or not.
+
 A table that is not watched *rests*: it lies in DuckDB's file, costs nothing, and keeps no row versions. All tables
 rest after a restart. A table is filled again before it is watched (`filling`), which keeps the rows that are right.
 
@@ -217,6 +219,11 @@ class ColumnarCopy:
             return self.was_stored
         return number_of(table) in self.stored
 
+    def is_alterable(self, table: Table) -> bool:
+        """Whether a table is watched under an earlier definition, so that it is ready a moment after `prepare`."""
+        copy = self.watched.get(number_of(table))
+        return copy is not None and not copy.holds(table) and self.stored[number_of(table)].shape.becomes(table)
+
     def backlog(self, table: Table) -> int | None:
         """How many changes a query of the table has to fold in first; None: it cannot be read."""
         copy = self.watched.get(number_of(table))
@@ -258,6 +265,7 @@ class ColumnarCopy:
     async def _prepare(self, table: Table, snapshot: Timestamp | None) -> None:
         number = number_of(table)
         try:
+            await self._alter(table)
             if self.backlog(table) is None or not await self.catch_up(number):
                 await self.rest(number)
                 async with self._filling:
@@ -268,6 +276,37 @@ class ColumnarCopy:
                 raise
             log.info("table %s was not copied to columns: %s", table.name, logged(error))
 
+    async def follow(self, table: Table) -> bool:
+        """Alter a table of the database for its committed definition. Return False if it has to be made anew."""
+        return number_of(table) in self._preparing or await self._alter(table)
+
+    async def _alter(self, table: Table) -> bool:
+        """Return whether the database has the table with that definition now. One that is watched stays so."""
+        number = number_of(table)
+        async with self._lock(number):
+            stored, database = self.stored.get(number), self._database
+            if stored is None or database is None:
+                return False
+            if stored.definition == definition_of(table):
+                return True
+            if not stored.shape.becomes(table):
+                return False
+            copy = TableCopy(table, stored.absent)
+            try:
+                self.stored[number] = await database.write(partial(copy.alter, stored))
+            except BaseException as error:
+                self._release(number)  # nobody knows which columns it has
+                self.stored.pop(number, None)
+                if not isinstance(error, Exception) or not (is_expected(error) or _unfit_columns(table, error)):
+                    raise
+                log.info("the columns of table %s are not altered: %s", table.name, logged(error))
+                return False
+            self._freed |= not stored.shape.columns.keys() <= self.stored[number].shape.columns.keys()
+            if (before := self.watched.get(number)) is not None:
+                copy.changes, copy.recent, before.changes = before.changes, before.recent, None
+                self.watched[number] = copy
+            return True
+
     async def _fill(self, table: Table, snapshot: Timestamp | None) -> None:
         number, began = number_of(table), self.now()
         TableCopy(table, ())  # nothing is loaded for a table whose key cannot be in the copy
@@ -275,10 +314,11 @@ class ColumnarCopy:
         if by_worker:
             await asyncio.gather(self.open(), self._workers.warm())  # both load their libraries
         database = await self.open()
+        await self._alter(table)  # the file may have been closed until now
         stored = self.stored.get(number)
-        if stored is None or stored.definition != definition_of(table):
-            stored = Stored("", Timestamp(0), frozenset(), 0)
-        absent, since = stored.absent, stored.read_at
+        absent, since = frozenset[int](), Timestamp(0)
+        if stored is not None and stored.definition == definition_of(table):
+            absent, since = stored.absent, stored.read_at
         while True:
             copy = TableCopy(table, absent)
             try:

@@ -22,7 +22,6 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import SHRUNK, ColumnarCopy
 from shardforge.sql.columnar.known_tables import KnownTables
 from shardforge.sql.columnar.overlays import NotCopiedError, logged
-from shardforge.sql.columnar.table_copy import definition_of
 from shardforge.telemetry.usage import Usage
 
 AHEAD_ROWS = 100_000
@@ -129,10 +128,10 @@ class Keeper:
                 await copy.catch_up(number)
 
     async def _drop_outdated(self) -> None:
-        """Remove the tables that were dropped, rewritten or defined anew."""
-        for number, stored in list(self._copy.stored.items()):
+        """Alter the tables whose columns have changed, and remove those that were dropped or rewritten."""
+        for number in list(self._copy.stored):
             table = self._tables.get(number)
-            if table is None or definition_of(table) != stored.definition:
+            if table is None or not await self._copy.follow(table):
                 await self._copy.drop(number)
                 self._tables.forget_look(number)
 

@@ -124,8 +124,9 @@ class ColumnarQueries:
         missing = self._prepared(run)
         if any(task is None for _, task in missing):
             return 0.0
-        needed = _START if any(self.copy.backlog(table) is None for table, _ in missing) else 0.0
-        for table, _ in missing:
+        unread = [table for table, _ in missing if not self.copy.is_alterable(table)]
+        needed = _START if any(self.copy.backlog(table) is None for table in unread) else 0.0
+        for table in unread:
             backlog = self.copy.backlog(table)
             each = _ROW_COMPARED if self.copy.may_have(table) else _ROW_COPIED
             needed += self.copy.rows_of(table) * each if backlog is None else backlog * _CHANGE_FOLDED

@@ -30,6 +30,7 @@ from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy, is_expecte
 from shardforge.sql.columnar.database import RESULT_BYTES
 from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, View, Viewer, logged
+from shardforge.sql.columnar.shapes import shape_of
 from shardforge.sql.columnar.table_copy import definition_of
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.membership import Membership
@@ -227,6 +228,11 @@ class SharedCopy:
     def may_have(self, table: Table) -> bool:
         """Another process may have asked for any table."""
         return True
+
+    def is_alterable(self, table: Table) -> bool:
+        """Whether the table could be read under an earlier definition, which the first process follows in place."""
+        found = self._ready.get(number_of(table))
+        return found is not None and shape_of(found[0]).becomes(table)
 
     def backlog(self, table: Table) -> int | None:
         """None unless the table could be read when it was last asked for."""

@@ -10,12 +10,15 @@ from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from shardforge.ids import Timestamp
 from shardforge.sql.bulk.messages import FINGERPRINT
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.columnar.layout import name_in_copy, number_of, type_in_copy
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges
+from shardforge.sql.columnar.shapes import Shape, shape_of
 from shardforge.sql.types import oids
 from shardforge.txn.feeds.feed import NetChanges
 
@@ -25,14 +28,17 @@ if TYPE_CHECKING:
 
     from shardforge.storage.rows.rowcolumns import RowColumns
 
-CATALOG: Final = "CREATE TABLE copied (number BIGINT, definition VARCHAR, read_at BIGINT, absent INTEGER[]);"
-"""A row for each table. It is written in the transaction that fills the table."""
+CATALOG: Final = (
+    "CREATE TABLE copied (number BIGINT, definition VARCHAR, shape BLOB, read_at BIGINT, absent INTEGER[]);"
+)
+"""A row for each table. It is written in the transaction that fills or alters the table."""
 
 
 class Stored(NamedTuple):
     """The note about a table in DuckDB's file."""
 
     definition: str
+    shape: Shape
     read_at: Timestamp
     """Rows up to this timestamp have their fingerprints; 0: none has."""
     absent: frozenset[int]
@@ -44,10 +50,13 @@ class Stored(NamedTuple):
 def stored_tables(cursor: duckdb.DuckDBPyConnection) -> dict[int, Stored]:
     """The tables that the database has, by their numbers."""
     found = cursor.execute(
-        "SELECT number, definition, read_at, absent, estimated_size"
+        "SELECT number, definition, shape, read_at, absent, estimated_size"
         " FROM copied JOIN duckdb_tables() ON table_name = 't' || number"
     ).fetchall()
-    return {number: Stored(digest, at, frozenset(absent), rows) for number, digest, at, absent, rows in found}
+    return {
+        number: Stored(digest, msgspec.msgpack.decode(shape, type=Shape), at, frozenset(absent), rows)
+        for number, digest, shape, at, absent, rows in found
+    }
 
 
 def drop(number: int, cursor: duckdb.DuckDBPyConnection) -> None:
@@ -94,13 +103,46 @@ class TableCopy:
         columns = ", ".join(f"c{column} {kind}" for column, kind in self.columns.items())
         cursor.execute(f"CREATE OR REPLACE TABLE {self.name} ({columns}, {FINGERPRINT} UBIGINT)")
 
+    def alter(self, before: Stored, cursor: duckdb.DuckDBPyConnection) -> Stored:
+        """Give the table of an earlier definition these columns, and keep its rows. See `Shape.becomes`.
+
+        Raises OutOfRangeError, and what DuckDB raises.
+        """
+        present = {name for name, *_ in cursor.execute(f"DESCRIBE {self.name}").fetchall()}
+        for name in sorted(present - {FINGERPRINT, *(f"c{column}" for column in self.columns)}):
+            cursor.execute(f"ALTER TABLE {self.name} DROP COLUMN {name}")
+        for column, kind in self.columns.items():
+            if column > before.shape.last_column:
+                value = self._of_old_rows(column, cursor)
+                cursor.execute(f"ALTER TABLE {self.name} ADD COLUMN c{column} {kind} DEFAULT {value}")
+        return self.note(before.read_at, cursor)._replace(rows=before.rows)
+
+    def _of_old_rows(self, column: int, cursor: duckdb.DuckDBPyConnection) -> str:
+        """The value that rows have in a column which is newer than they are, as a constant of DuckDB."""
+        import pyarrow as pa
+
+        from shardforge.storage.rows.rowcolumns import constant_column
+
+        value = missing_values(self.table).get(column)
+        if value is None:
+            return "NULL"
+        array = constant_column(column, dict(self.table.layouts[-1])[column], value)
+        cursor.register("block", pa.Table.from_arrays([array], [f"c{column}"]))
+        ((text,),) = cursor.execute(f"SELECT {self._value(column)}::VARCHAR FROM block").fetchall()
+        cursor.unregister("block")
+        quoted = text.replace("'", "''")
+        return f"'{quoted}'::{self.columns[column]}"
+
     def note(self, read_at: Timestamp, cursor: duckdb.DuckDBPyConnection) -> Stored:
         """Write down that it is filled, and count its rows."""
-        number = number_of(self.table)
+        number, shape = number_of(self.table), shape_of(self.table)
         cursor.execute(f"DELETE FROM copied WHERE number = {number}")
-        cursor.execute(f"INSERT INTO copied VALUES ({number}, '{self.definition}', {read_at}, {sorted(self.absent)})")
+        encoded = f"unhex('{msgspec.msgpack.encode(shape).hex()}')"
+        cursor.execute(
+            f"INSERT INTO copied VALUES ({number}, '{self.definition}', {encoded}, {read_at}, {sorted(self.absent)})"
+        )
         ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
-        return Stored(self.definition, read_at, self.absent, self.rows)
+        return Stored(self.definition, shape, read_at, self.absent, self.rows)
 
     def values(self, columns: Sequence[int]) -> str:
         """Columns of a block of rows as the copy has them."""
@@ -136,7 +178,10 @@ class TableCopy:
         """Add rows that are columns already."""
         prints = FINGERPRINT if FINGERPRINT in block.column_names else "NULL"
         cursor.register("block", block)
-        cursor.execute(f"INSERT INTO {self.name} SELECT {self.values(list(self.columns))}, {prints} FROM block")
+        names = ", ".join([*(f"c{column}" for column in self.columns), FINGERPRINT])  # added columns stand last
+        cursor.execute(
+            f"INSERT INTO {self.name} ({names}) SELECT {self.values(list(self.columns))}, {prints} FROM block"
+        )
         cursor.unregister("block")
 
     def replace(self, old: Sequence[bytes], new: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:

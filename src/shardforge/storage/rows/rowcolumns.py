@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 
 from shardforge.encoding.storedtypes import kind_of
-from shardforge.storage.rows.rowblocks import BlockReader, Column, Rows
+from shardforge.storage.rows.rowblocks import BlockReader, Column, Rows, constant
 from shardforge.storage.rows.rowcodec import Columns
 
 DAYS_TO_2000: Final = 10_957
@@ -57,6 +57,11 @@ class RowColumns:
             return [pa.nulls(0, _ARROW[kind]) for _, kind in self._wanted]
         block = self._reader.read(rows)
         return [_array(column, kind, block[column]) for column, kind in self._wanted]
+
+
+def constant_column(column: int, oid: int, value: Any) -> pa.Array:
+    """One value of a column, as `RowColumns` gives it. Raises OutOfRangeError."""
+    return _array(column, kind_of(oid), constant(oid, value, 1))
 
 
 def _array(column: int, kind: str, found: Column) -> pa.Array:

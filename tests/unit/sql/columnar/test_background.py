@@ -289,3 +289,75 @@ def test_a_fingerprint_depends_on_the_key_and_the_timestamp_alone():
     together = fingerprints(pa.array([b"x", *keys])[1:], times).tolist()
     assert together == [fingerprints(pa.array([key]), times[at : at + 1])[0] for at, key in enumerate(keys)]
     assert len(set(together)) == len(keys)
+
+
+DEFAULTS = {
+    "text": "E'it''s \\\\ \\n ü'",
+    "char(5)": "'ab'",
+    "bool": "true",
+    "float8": "0.1::float8 + 0.2",
+    "float4": "'NaN'",
+    "numeric(12, 3)": "-1.5",
+    "date": "'0044-03-15 BC'",
+    "timestamptz": "'2020-02-03 04:05:06.789012+02'",
+    "uuid": "'00275c41-ff00-4000-8000-0000000000ff'",
+    "bigint": "NULL",
+}
+
+
+async def groups_agree(node, session, columns):
+    query = f"SELECT {columns}, count(*) FROM sale GROUP BY {columns} ORDER BY count(*)"
+    before = node.telemetry.columnar_queries_total
+    found = await run(session, query)
+    assert node.telemetry.columnar_queries_total == before + 1
+    await run(session, "SET shardforge.columnar = off")
+    assert repr(found) == repr(await run(session, query))
+    await run(session, "SET shardforge.columnar = on")
+
+
+def test_changes_of_columns_are_followed_without_reading_a_row(monkeypatch, inserted):
+    async def test(node, session):
+        await doing(*LOAD, REPORT)(node, session)
+        monkeypatch.delattr(filling.Filling, "_fill")
+        await run(session, "UPDATE sale SET amount = 5 WHERE id = 1")  # the copy hears of it after the changes
+        added = (f"ADD c{place} {kind} DEFAULT {value}" for place, (kind, value) in enumerate(DEFAULTS.items()))
+        await run(session, f"ALTER TABLE sale {', '.join(added)}")
+        await run(session, "UPDATE sale SET c0 = 'new', c2 = NULL WHERE id = 2")
+        await groups_agree(node, session, ", ".join(f"c{place}" for place in range(len(DEFAULTS))))
+        await doing(
+            "ALTER TABLE sale DROP amount, DROP c1, ADD amount int DEFAULT 3",
+            "ALTER TABLE sale RENAME c0 TO state",
+            "INSERT INTO sale (id, amount) VALUES (0, 8)",
+        )(node, session)
+        await columns_agree(node, session)
+        await groups_agree(node, session, "state")
+        assert inserted == [ROWS, 2, 1]
+
+    on_node(test)
+
+
+def test_a_resting_table_is_altered_too(tmp_path, inserted):
+    on_node(doing(*LOAD, REPORT), tmp_path)
+    changes = "ALTER TABLE sale DROP amount, ADD amount bigint DEFAULT 3", "UPDATE sale SET amount = 9 WHERE id = 7"
+    on_node(doing(*changes), tmp_path, enabled=False)
+    on_node(columns_agree, tmp_path)
+    assert inserted == [ROWS, 1]
+
+
+def test_a_dropped_column_leaves_the_copy_unasked(monkeypatch):
+    async def test(node, session):
+        await doing(*LOAD, REPORT, "ALTER TABLE sale DROP note")(node, session)
+        await until(lambda: [list(one.columns) for one in node.instance.columnar.copy.watched.values()] == [[1, 2]])
+
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
+    on_node(test)
+
+
+@pytest.mark.parametrize("column", ["date DEFAULT 'infinity'", "numeric(5, 2) DEFAULT 'NaN'"])
+def test_a_default_that_duckdb_cannot_hold_leaves_the_other_columns_usable(column):
+    async def test(node, session):
+        await doing(*LOAD, REPORT, f"ALTER TABLE sale ADD odd {column}")(node, session)
+        await columns_agree(node, session)
+        assert await run(session, "SELECT count(odd) FROM sale") == [(ROWS,)]
+
+    on_node(test)

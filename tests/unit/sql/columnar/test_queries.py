@@ -469,7 +469,7 @@ async def test_a_definition_that_was_rolled_back_is_not_kept_in_the_copy(node, s
     assert node.telemetry.columnar_queries_total == 1
 
 
-@pytest.mark.parametrize("change", ["ALTER TABLE sale DROP COLUMN tax", "TRUNCATE sale", "DROP TABLE sale"])
+@pytest.mark.parametrize("change", ["ALTER TABLE sale ALTER pieces TYPE bigint", "TRUNCATE sale", "DROP TABLE sale"])
 def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(monkeypatch, change):
     async def test(node, session):
         await run(session, "SELECT count(id) FROM sale")
