@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from shardforge.backup import recovery
+from shardforge.backup import local, recovery
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -33,6 +33,7 @@ from shardforge.sql.copy import bulk
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.session.session import Session
 from shardforge.txn.bulk import pieces
+from shardforge.txn.feeds import history
 from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, Held, run_scene, until
 from tests.unit.sql.bulk.test_copy import copied
@@ -56,7 +57,9 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(by_workers, "FETCH_BYTES", 2000)
     monkeypatch.setattr(sources, "PAGE_PAIRS", 7)
     monkeypatch.setattr(pieces, "PIECE_BYTES", 500)
-    monkeypatch.setattr(recovery, "PAGE_ROWS", 10)
+    monkeypatch.setattr(recovery, "BLOCKS_BYTES", 500)
+    monkeypatch.setattr(history, "PAIRS_A_TURN", 10)
+    monkeypatch.setattr(local, "PAGE_BYTES", 300)
 
 
 def slow(*kinds: type) -> list:
@@ -219,6 +222,8 @@ async def test_every_node_tells_the_same_sizes(cluster: Cluster) -> None:
 async def test_a_backup_and_a_restore_outlive_a_leader(cluster: Cluster, *, kind: type) -> None:
     await (await cluster.session(1)).run(FILL)
     archive, asked = memory_archive(), LocalCluster(cluster[BARE].instance)
+    if kind is Commit:  # as a small restore goes
+        asked._landing.takes = lambda *_: False
     crash = asyncio.create_task(crash_at(cluster, held_at(cluster, kind)))
     await cluster[BARE].begin(create(asked, archive))
     await cluster[BARE].begin(recovery.restore(asked, archive, wanted=BACK))

@@ -314,6 +314,11 @@ class Archive:
         stored = await self.place.part(name, block.offset, block.length)
         return await self.run(partial(blocks.read_block, self.codec, stored, block, name))
 
+    async def block(self, name: str, block: Block) -> bytes:
+        """A block's pairs in MessagePack. Raises StorageError XX001."""
+        stored = await self.place.part(name, block.offset, block.length)
+        return await self.run(partial(blocks.open_block, self.codec, stored, block, name))
+
 
 def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:
     """The backups that a restore of a usable one needs: a full backup and those after it."""

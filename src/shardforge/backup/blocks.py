@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import struct
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 import msgspec
@@ -162,7 +162,11 @@ def read_index(codec: Codec, stored: bytes, crc: int, where: str) -> FileIndex:
 
 def read_block(codec: Codec, stored: bytes, block: Block, where: str) -> Pairs:
     """A block's pairs. Raises StorageError XX001."""
+    return _pairs.decode(open_block(codec, stored, block, where))
+
+
+def open_block(codec: Codec, stored: bytes, block: Block, where: str) -> bytes:
+    """A block's pairs in MessagePack. Raises StorageError XX001."""
     if len(stored) != block.length or crc_of(stored) != block.crc:
         raise damaged(f"{where}, at byte {block.offset}")
-    found: Any = _pairs.decode(codec.open(stored, f"{where}:{block.offset}"))
-    return found  # type: ignore[no-any-return]
+    return codec.open(stored, f"{where}:{block.offset}")

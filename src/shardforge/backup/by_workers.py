@@ -136,24 +136,25 @@ class FileLanding:
         came = self._came[attempt] = self._came.get(attempt, 0) + size
         return came > _small_bytes(self._workers)
 
-    async def write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> None:
-        """Store a page. `check` is called once its timestamp is allocated, and raises if the restore is over."""
+    async def write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
+        """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
         async with self._turn:
             kept = self._waiting.take(attempt)
             work = kept or await self._workers.take()
 
-            async def store() -> None:
+            async def store() -> int:
                 if kept is None:
                     await work.begin(RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain))
-                await self._store(work, data, check)
+                return await self._store(work, data, check)
 
-            await undone_by(store(), work.close)
+            count = await undone_by(store(), work.close)
             await self._waiting.keep(attempt, work)
+        return count
 
-    async def _store(self, work: Work, data: bytes, check: Callable[[], Awaitable[None]]) -> None:
+    async def _store(self, work: Work, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         taken: Renumbered = await work.call("take", data, kind=Renumbered)
         if taken.fault:
-            raise NetworkError(f"rows of a restore cannot be read: {taken.fault}")
+            raise NetworkError(taken.fault)
         spans = [] if taken.span is None else [taken.span]
 
         async def link() -> None:
@@ -165,6 +166,7 @@ class FileLanding:
 
         if spans:
             await repeated(self._coordinator, link)
+        return taken.count
 
     def forget(self, attempt: int) -> None:
         """A restore is over."""

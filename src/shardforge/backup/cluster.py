@@ -117,6 +117,8 @@ class Landing(msgspec.Struct, frozen=True):
     position: bytes
     """Everything up to this key is there, from an attempt before."""
     notices: Sequence[str]
+    takes_blocks: bool = False
+    """Whether pages may be `restored_pages.Blocks`, which nodes of release 0.4.0 do not know."""
 
 
 class Cluster(Protocol):
@@ -147,8 +149,8 @@ class Cluster(Protocol):
         """Begin, or go on with, the restore of that name. `catalog`: its rows, in MessagePack."""
         ...
 
-    async def write(self, name: str, data: bytes, position: bytes) -> None:
-        """Take rows, in MessagePack; with them everything up to `position` is there."""
+    async def write(self, name: str, data: bytes, position: bytes) -> int:
+        """Take a page, and return how many rows were stored. With it everything up to `position` is there."""
         ...
 
     async def finish_restore(self, name: str) -> None:

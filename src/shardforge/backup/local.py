@@ -34,12 +34,13 @@ from shardforge.backup.cluster import (
 )
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
 from shardforge.encoding.keys import meta_key, prefix_end
-from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError
+from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
+from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
@@ -54,6 +55,7 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -69,9 +71,7 @@ FINISHED_NOTICE: Final = (
 
 log = logging.getLogger("shardforge.backup")
 
-Pairs = list[tuple[bytes, bytes]]
 encode_pairs = msgspec.msgpack.Encoder().encode
-_pairs_decoder = msgspec.msgpack.Decoder(Pairs)
 _encode = msgspec.msgpack.Encoder().encode
 _plan_decoder = msgspec.msgpack.Decoder(Plan)
 
@@ -186,17 +186,18 @@ class LocalCluster:
                 return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
             if state is None or state.finished:
                 state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
-                contents = await run_preemptible(Contents, _decoded(catalog))
+                contents = await run_preemptible(Contents, rows_of(catalog))
                 plan = await preemptible(Planner(self._catalog, contents).plan(wanted))
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
             planned = await self._plan(name, state)
-            return Landing(planned.keys.spans, state.position, planned.plan.notices)
+            takes_blocks = self._coordinator.client.host.gate.allows(ClusterVersion.V0_5)
+            return Landing(planned.keys.spans, state.position, planned.plan.notices, takes_blocks)
 
         return await transact(self._coordinator, begin)
 
-    async def write(self, name: str, data: bytes, position: bytes) -> None:
-        """Store rows of a restore, given in MessagePack, and note that everything up to `position` has come."""
+    async def write(self, name: str, data: bytes, position: bytes) -> int:
+        """Store a page of a restore, note that everything up to `position` has come, and count the page's rows."""
 
         async def note(transaction: Transaction) -> None:
             state = _unfinished(await _locked_state(transaction, name))
@@ -215,9 +216,8 @@ class LocalCluster:
                 raise _no_restore()
 
         if self._landing.takes(planned.attempt, len(data)):
-            await self._landing.write(planned.attempt, planned.plan, data, check)
-            return
-        writes = sorted(planned.keys(_decoded(data)))
+            return await self._landing.write(planned.attempt, planned.plan, data, check)
+        writes = sorted(planned.keys(rows_of(data)))
 
         async def store() -> None:
             async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:
@@ -226,6 +226,7 @@ class LocalCluster:
 
         if writes:
             await repeated(self._coordinator, store)
+        return len(writes)
 
     async def finish_restore(self, name: str) -> None:
         """Make all that was restored visible at once."""
@@ -379,14 +380,6 @@ def _no_restore() -> QueryError:
 def _made(changes: Sequence[Change]) -> tuple[tuple[int, int], ...]:
     databases = tuple((change.id, 0) for change in changes if change.kind == "database")
     return databases or tuple((c.database_id, c.id) for c in changes if isinstance(c.descriptor, Table))
-
-
-def _decoded(data: bytes) -> Pairs:
-    """Pairs out of a request. Raises NetworkError 08P01."""
-    try:
-        return _pairs_decoder.decode(data)
-    except msgspec.MsgspecError as error:
-        raise NetworkError(f"rows of a restore cannot be read: {error}") from error
 
 
 def _plan_key(name: str) -> bytes:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from shardforge.backup.archive import Archive
-from shardforge.backup.cluster import Cluster
+from shardforge.backup.cluster import Cluster, Landing
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.patience import patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
@@ -26,11 +26,11 @@ from shardforge.backup.state import Rows, State
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 
+BLOCKS_BYTES: Final = 6 << 20
+"""A page of blocks ends when it has reached this size. Each one becomes a file."""
 PAGE_ROWS: Final = 2000
-PART_BYTES: Final = 1 << 20
-"""Rows are encoded in parts within these two limits. The first page is one part."""
-PAGE_BYTES: Final = 8 << 20
-"""Pages double up to this size, because each one becomes a file."""
+PAGE_BYTES: Final = 1 << 20
+"""These two limit a page of rows, which takes a node of release 0.4.0 a few milliseconds."""
 UNDER_WAY: Final = 3
 """This many pages are on their way to the cluster."""
 
@@ -38,10 +38,6 @@ _OUTDATED: Final = ("42704", "3D000", "0A000")
 """The errors of `borrowing`."""
 
 EVERYTHING: Final = Selection()
-
-_LONG_LIST: Final = 0xDD
-_HEAD_BYTES: Final = {0xDC: 3, _LONG_LIST: 5}
-"""The marks of lists in MessagePack, and the size of their heads. A short list has a head of one byte."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -78,33 +74,32 @@ async def restore(
             catalog += rows
     name = _name(archive, state, wanted)
     landing = await patient(lambda: cluster.begin_restore(name, _encode(catalog), wanted))
-    spans = [(start, end) for start, end in landing.spans]
     total = 0
     gauge = Gauge(progress, 3 * state.size_bytes)
     position = landing.position
-    sending: deque[tuple[bytes, asyncio.Task[None]]] = deque()
+    sending: deque[tuple[bytes, int, asyncio.Task[int]]] = deque()
 
     async def next_taken() -> bytes:
         """The last key of the oldest page under way, once the cluster has it; as it has all before."""
-        last, task = sending[0]
-        await task
+        nonlocal total
+        last, count, task = sending[0]
+        total += await task or count  # a node of release 0.4.0 does not count
         sending.popleft()
         return last
 
     try:
-        async with aclosing(_pages(state.rows(spans, position))) as pages:
+        async with aclosing(_pages(state, landing)) as pages:
             async for data, count, last in pages:
                 if len(sending) == UNDER_WAY:
                     position = await next_taken()
                 call = partial(cluster.write, name, data, position)
-                sending.append((last, asyncio.ensure_future(patient(call))))
-                total += count
+                sending.append((last, count, asyncio.ensure_future(patient(call))))
                 gauge.tell(len(data), state.passed)
         while sending:
             await next_taken()
         gauge.end()
     finally:
-        for _, task in sending:
+        for _, _, task in sending:
             task.cancel()
     try:
         await patient(lambda: cluster.finish_restore(name))
@@ -121,36 +116,23 @@ def _name(archive: Archive, state: State, wanted: Selection) -> str:
     return hashlib.sha256(_encode(what)).hexdigest()[:24]
 
 
-async def _pages(source: AsyncGenerator[Rows, None]) -> AsyncGenerator[tuple[bytes, int, bytes], None]:
-    """Lists of rows in MessagePack, each with the number of its rows and its last key."""
-    parts: list[memoryview] = []
-    count = size = sent = 0
-    last = b""
-    async with aclosing(source):
-        async for rows in source:
+async def _pages(state: State, landing: Landing) -> AsyncGenerator[tuple[bytes, int, bytes], None]:
+    """Yield each page in MessagePack, the number of its rows if that is known, and its last key."""
+    spans = [(start, end) for start, end in landing.spans]
+    if landing.takes_blocks:
+        async with aclosing(state.blocks(spans, landing.position, BLOCKS_BYTES)) as pages:
+            async for page in pages:
+                yield _encode(page), 0, page.high
+        return
+    async with aclosing(state.rows(spans, landing.position)) as parts:
+        async for rows in parts:
             for start, end in _parts(rows):
-                part = rows[start:end]
-                parts.append(_items(part))
-                count, size, last = count + len(part), size + len(parts[-1]), part[-1][0]
-                if size >= min(sent, PAGE_BYTES):
-                    yield _joined(parts, count), count, last
-                    parts, count, size, sent = [], 0, 0, sent + size
-    if parts:
-        yield _joined(parts, count), count, last
-
-
-def _items(rows: Rows) -> memoryview:
-    """A list in MessagePack, without the head that says its length."""
-    data = _encode(rows)
-    return memoryview(data)[_HEAD_BYTES.get(data[0], 1) :]
-
-
-def _joined(parts: list[memoryview], count: int) -> bytes:
-    return b"".join([bytes([_LONG_LIST]), count.to_bytes(4), *parts])
+                some = rows[start:end]
+                yield _encode(some), len(some), some[-1][0]
 
 
 def _parts(rows: Rows) -> list[tuple[int, int]]:
     """Where to cut the rows: by number, and by size where they are large."""
     size = sum([len(key) + len(value) for key, value in rows])
-    step = max(1, min(PAGE_ROWS, len(rows) * PART_BYTES // (size + 1)))
+    step = max(1, min(PAGE_ROWS, len(rows) * PAGE_BYTES // (size + 1)))
     return [(start, start + step) for start in range(0, len(rows), step)]

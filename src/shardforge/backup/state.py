@@ -2,28 +2,35 @@
 
 Each backup is a sorted run of versions. They are read side by side, a block at a time, up to the smallest key to which
 all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
+A restore leaves the full backup's blocks closed, and sends them to a node's worker with the changes of their keys.
 """
 
 from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 from datetime import datetime
+from operator import itemgetter
+from typing import TypeVar
 
 from shardforge.backup.archive import Archive, Backup, File, chain, moments, timeline_of
 from shardforge.backup.blocks import Block
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
+from shardforge.shard.state.descriptor import KEY_SPACE_END
+from shardforge.sql.bulk.restored_pages import Blocks
 from shardforge.storage import mvcc
 from shardforge.txn.feeds.history import PAIRS_A_TURN
 
+T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
 Versions = dict[bytes, bytes | None]
 """Rows by their keys, in order; None: it is deleted."""
 
-_AHEAD = 8
+_AHEAD = 4
 """This many blocks of all backups are read ahead, and at least one of each."""
 
 
@@ -77,26 +84,62 @@ class State:
 
     async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
         """(key, value) of the rows in these spans, which are in order and apart; only keys after `behind`."""
-        left = [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
-        fronts = [_Front(run.read(left)) for run in self._runs]
-        try:
-            while True:
-                await asyncio.gather(*(front.fill() for front in fronts))
-                known = [front.last for front in fronts if front.last]
-                if not known:
-                    return
-                parts = [part for front in fronts if (part := front.take(min(known)))]
-                merged = parts[0]
-                if len(parts) > 1:
-                    every: dict[bytes, bytes | None] = {}
-                    for part in parts:  # older ones first
-                        every.update(part)
-                    merged = dict(sorted(every.items()))
-                yield [(key, value) for key, value in merged.items() if value is not None]
-                await yield_now()  # it may run in a node, beside its clients
-        finally:
-            for front in fronts:
-                await front.reader.aclose()
+        async with aclosing(_merged(self._runs, _left(spans, behind))) as parts:
+            async for part in parts:
+                yield [(key, value) for key, value in part.items() if value is not None]
+
+    async def blocks(self, spans: Sequence[Bounds], behind: bytes, page_bytes: int) -> AsyncGenerator[Blocks, None]:
+        """The same rows as pages of about that size, for which no block of the full backup is taken apart.
+
+        The pages may have rows outside the spans too.
+        """
+        left, low = _left(spans, behind), behind
+        waiting: list[tuple[bytes, bytes | None]] = []
+        later = _merged(self._runs[1:], left)
+        async with aclosing(later), aclosing(self._runs[0].groups(left, page_bytes)) as groups:
+            async for blocks, high in groups:
+                changes: list[tuple[bytes, bytes | None]] = []
+                size = 0
+                while waiting := waiting or list((await anext(later, {})).items()):
+                    count = bisect_right(waiting, high, key=itemgetter(0))
+                    taken, waiting = waiting[:count], waiting[count:]
+                    changes += taken
+                    if waiting:
+                        break
+                    size += sum([len(key) + len(value or b"") for key, value in taken])
+                    if size >= page_bytes:  # the same blocks go with the next page too
+                        yield Blocks(self.at, low, changes[-1][0], blocks, changes)
+                        low, changes, size = changes[-1][0], [], 0
+                if (blocks or changes) and low < high:
+                    yield Blocks(self.at, low, high, blocks, changes)
+                    low = high
+
+
+def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
+    return [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
+
+
+async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
+    """What the newest of some backups says of each key in the spans, in parts that are not empty."""
+    fronts = [_Front(run.read(spans)) for run in runs]
+    try:
+        while True:
+            await asyncio.gather(*(front.fill() for front in fronts))
+            known = [front.last for front in fronts if front.last]
+            if not known:
+                return
+            parts = [part for front in fronts if (part := front.take(min(known)))]
+            merged = parts[0]
+            if len(parts) > 1:
+                every: Versions = {}
+                for part in parts:  # older ones first
+                    every.update(part)
+                merged = dict(sorted(every.items()))
+            yield merged
+            await yield_now()  # it may run in a node, beside its clients
+    finally:
+        for front in fronts:
+            await front.reader.aclose()
 
 
 class _Front:
@@ -148,8 +191,8 @@ class _Run:
             self._indexes[name] = (await self._archive.index(name, file.size)).blocks
         return name, self._indexes[name]
 
-    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
-        """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
+    async def _wanted(self, spans: Sequence[Bounds]) -> list[tuple[str, Block]]:
+        """The blocks that may have keys of the spans, each with its file."""
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
         wanted: list[tuple[str, Block]] = []
@@ -160,15 +203,49 @@ class _Run:
                 if at < len(edges) and edges[at][0] <= block.last:
                     wanted.append((name, block))
         self.wanted_bytes, self.done_bytes = sum(block.length for _, block in wanted), 0
-        coming: list[asyncio.Task[list[tuple[bytes, bytes]]]] = []
-        done = b""
+        return wanted
+
+    async def _fetched(
+        self, wanted: Sequence[tuple[str, Block]], fetch: Callable[[str, Block], Awaitable[T]]
+    ) -> AsyncGenerator[tuple[int, T], None]:
+        """Yield the place and the contents of each block, while the next ones are fetched."""
+        coming: list[asyncio.Future[T]] = []
         try:
             for position in range(len(wanted)):
                 while len(coming) <= self._ahead and position + len(coming) < len(wanted):
                     name, block = wanted[position + len(coming)]
-                    coming.append(asyncio.ensure_future(self._archive.pairs(name, block)))
-                pairs = await coming.pop(0)
+                    coming.append(asyncio.ensure_future(fetch(name, block)))
+                found = await coming.pop(0)
                 self.done_bytes += wanted[position][1].length
+                yield position, found
+        finally:
+            for task in coming:
+                task.cancel()
+
+    async def groups(self, spans: Sequence[Bounds], page_bytes: int) -> AsyncGenerator[tuple[list[bytes], bytes], None]:
+        """Yield neighbouring blocks with their last key. At the end come no blocks, with a key behind all others.
+
+        The versions of a key stay together. Groups double up to `page_bytes`, so a restore soon has a position.
+        """
+        wanted = await self._wanted(spans)
+        group: list[bytes] = []
+        size = sent = 0
+        async with aclosing(self._fetched(wanted, self._archive.block)) as blocks:
+            async for position, data in blocks:
+                group.append(data)
+                size += len(data)
+                last = mvcc.key_of(wanted[position][1].last)
+                following = mvcc.key_of(wanted[position + 1][1].first) if position + 1 < len(wanted) else b""
+                if not following or (following != last and size >= min(sent, page_bytes)):
+                    yield group, last
+                    group, size, sent = [], 0, sent + size
+        yield [], KEY_SPACE_END
+
+    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
+        """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
+        done = b""
+        async with aclosing(self._fetched(await self._wanted(spans), self._archive.pairs)) as blocks:
+            async for _, pairs in blocks:
                 for start in range(0, len(pairs), PAIRS_A_TURN):
                     newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], 1, self._at, done)
                     if newest:
@@ -176,9 +253,6 @@ class _Run:
                         rows = {key[1:-8]: value if key[-1] & 1 else None for key, value in newest}
                         if rows := _inside(rows, spans):
                             yield rows
-        finally:
-            for task in coming:
-                task.cancel()
 
 
 def _inside(rows: Versions, spans: Sequence[Bounds]) -> Versions:

@@ -78,11 +78,13 @@ class RemoteCluster:
             pb.BeginRestoreRequest, name=name, database=wanted.database, table=wanted.table, new_name=wanted.name
         )
         answer = await self._send("BeginRestore", request, "catalog", catalog)
-        return Landing([(span.start, span.end) for span in answer.spans], answer.position, list(answer.notices))
+        spans = [(span.start, span.end) for span in answer.spans]
+        return Landing(spans, answer.position, list(answer.notices), answer.takes_blocks)
 
-    async def write(self, name: str, data: bytes, position: bytes) -> None:
+    async def write(self, name: str, data: bytes, position: bytes) -> int:
         """Send rows of a restore. With them, everything up to `position` has been sent."""
-        await self._send("WriteRestore", partial(pb.WriteRestoreRequest, name=name, position=position), "rows", data)
+        request = partial(pb.WriteRestoreRequest, name=name, position=position)
+        return int((await self._send("WriteRestore", request, "rows", data)).rows)
 
     async def _send(self, call: str, request: Callable[..., object], field: str, data: bytes) -> Any:
         """Send a list in as many parts as it takes, each in `field` of a request; returns the last answer."""

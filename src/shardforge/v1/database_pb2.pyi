@@ -473,14 +473,16 @@ class KeySpan(_message.Message):
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class BeginRestoreResponse(_message.Message):
-    __slots__ = ("spans", "position", "notices")
+    __slots__ = ("spans", "position", "notices", "takes_blocks")
     SPANS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     NOTICES_FIELD_NUMBER: _ClassVar[int]
+    TAKES_BLOCKS_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[KeySpan]
     position: bytes
     notices: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, spans: _Optional[_Iterable[_Union[KeySpan, _Mapping]]] = ..., position: _Optional[bytes] = ..., notices: _Optional[_Iterable[str]] = ...) -> None: ...
+    takes_blocks: bool
+    def __init__(self, spans: _Optional[_Iterable[_Union[KeySpan, _Mapping]]] = ..., position: _Optional[bytes] = ..., notices: _Optional[_Iterable[str]] = ..., takes_blocks: _Optional[bool] = ...) -> None: ...
 
 class WriteRestoreRequest(_message.Message):
     __slots__ = ("name", "rows", "position", "list", "offset", "bytes_left")
@@ -499,8 +501,10 @@ class WriteRestoreRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., rows: _Optional[bytes] = ..., position: _Optional[bytes] = ..., list: _Optional[bytes] = ..., offset: _Optional[int] = ..., bytes_left: _Optional[int] = ...) -> None: ...
 
 class WriteRestoreResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("rows",)
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    rows: int
+    def __init__(self, rows: _Optional[int] = ...) -> None: ...
 
 class FinishRestoreRequest(_message.Message):
     __slots__ = ("name", "cancel")

@@ -166,6 +166,7 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
             spans=[pb.KeySpan(start=start, end=end) for start, end in landing.spans],
             position=landing.position,
             notices=landing.notices,
+            takes_blocks=landing.takes_blocks,
         )
     )
 
@@ -173,9 +174,9 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
 async def _write(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.WriteRestoreRequest, data)
     rows = parts.joined(request.list, request.offset, request.rows, request.bytes_left)
-    if rows is not None:
-        await cluster.write(_name(request.name), rows, request.position)
-    return b""
+    if rows is None:
+        return b""
+    return answer(pb.WriteRestoreResponse(rows=await cluster.write(_name(request.name), rows, request.position)))
 
 
 async def _finish_restore(cluster: LocalCluster, data: bytes) -> bytes:

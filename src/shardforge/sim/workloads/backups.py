@@ -102,9 +102,9 @@ class AskedCluster:
         """Ask a node to begin a restore, or to go on with it."""
         return await self._ask(lambda cluster: cluster.begin_restore(name, catalog, wanted))
 
-    async def write(self, name: str, data: bytes, position: bytes) -> None:
+    async def write(self, name: str, data: bytes, position: bytes) -> int:
         """Give a node rows of a restore."""
-        await self._ask(lambda cluster: cluster.write(name, data, position))
+        return await self._ask(lambda cluster: cluster.write(name, data, position))
 
     async def finish_restore(self, name: str) -> None:
         """Ask a node to make what was restored visible."""

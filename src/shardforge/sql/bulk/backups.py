@@ -12,27 +12,31 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
-import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from shardforge.errors import NetworkError
 from shardforge.scheduler import sliced
 from shardforge.sql.bulk.messages import MadeFile, Packed, PagesRequest, Renumbered, RestoreRequest
+from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.checkpoints import open_copy
+from shardforge.storage.rows.rowblocks import Rows, of_matrix
 from shardforge.storage.rows.versions import kept_between
 from shardforge.storage.sst.long_scans import pairs_between
-from shardforge.storage.sst.pairs import Pairs
 from shardforge.storage.sst.writer import TableWriter, plain_pairs
 
 ASKED_AT_ONCE: Final = 256
 """Where RocksDB has to read, it is asked for this many pairs. Each may have a megabyte."""
 
-_encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(list[Pair]).decode
+_LONG_LIST: Final = b"\xdd"
+_PAIR: Final = b"\x92"
+_LONG_BYTES: Final = 0xC6
+"""These three are marks of MessagePack. The long forms are followed by a length of four bytes."""
+_HEAD: Final = np.dtype([("mark", np.uint8), ("length", ">u4")])
 
 
 class Paging:
@@ -53,7 +57,7 @@ class Paging:
 def _pages(request: PagesRequest) -> Generator[Packed, None, None]:
     """Each page ends when `page_bytes` were looked at, so it comes in time also among versions that are not wanted."""
     opened, decided = open_copy(Path(request.path)), request.decided
-    found: list[tuple[bytes, memoryview]] = []
+    found: list[tuple[pa.Array, pa.Array]] = []
     room = request.page_bytes
     with closing(opened.engine):
         for pairs in pairs_between(opened, request.start, request.end, ASKED_AT_ONCE):
@@ -62,7 +66,9 @@ def _pages(request: PagesRequest) -> Generator[Packed, None, None]:
             while at < len(sizes):
                 end = min(len(sizes), int(np.searchsorted(sizes, before + room)) + 1)
                 part = pairs.part(at, end)
-                found += _wanted(part, request, decided)
+                places = kept_between(part.keys, request.since, request.until, decided)
+                if len(places):
+                    found.append((part.keys.take(pa.array(places)), _column(part.values.taken(places))))
                 last: bytes = part.keys[-1].as_py()
                 decided = mvcc.key_of(last) if mvcc.seen_by(last, request.since) else b""
                 room -= int(sizes[end - 1]) - before
@@ -73,17 +79,36 @@ def _pages(request: PagesRequest) -> Generator[Packed, None, None]:
     yield _packed(found, request.behind)
 
 
-def _wanted(pairs: Pairs, request: PagesRequest, decided: bytes) -> list[tuple[bytes, memoryview]]:
-    places = kept_between(pairs.keys, request.since, request.until, decided)
-    keys = pairs.keys.take(pa.array(places)).to_numpy(zero_copy_only=False).tolist()
-    data, rows = pairs.values.data.data, pairs.values.taken(places)
-    return list(zip(keys, map(data.__getitem__, map(slice, rows.starts.tolist(), rows.ends.tolist())), strict=True))
+def _column(rows: Rows) -> pa.Array:
+    """Values as a column. In the order of their places, they and the gaps between them are a column already."""
+    order = np.lexsort((rows.ends, rows.starts))
+    offsets = np.stack((rows.starts[order], rows.ends[order]), axis=1).astype(np.int32).ravel()
+    spaced = pa.Array.from_buffers(
+        pa.binary(), len(offsets) - 1, [None, pa.py_buffer(offsets), pa.py_buffer(rows.data)]
+    )
+    places = np.empty(len(order), np.int64)
+    places[order] = np.arange(0, len(offsets), 2)
+    return spaced.take(pa.array(places))
 
 
-def _packed(pairs: Sequence[tuple[bytes, memoryview]], behind: bytes) -> Packed:
-    if not pairs:
+def _heads(column: pa.Array) -> pa.Array:
+    """What MessagePack writes before each value of a column."""
+    heads = np.empty(len(column), _HEAD)
+    heads["mark"], heads["length"] = _LONG_BYTES, pc.binary_length(column).to_numpy()
+    return of_matrix(heads.view(np.uint8).reshape(len(column), -1))
+
+
+def _packed(parts: Sequence[tuple[pa.Array, pa.Array]], behind: bytes) -> Packed:
+    """The page of some columns of keys and values."""
+    if not parts:
         return Packed(b"", 0, b"", b"", behind)
-    return Packed(_encode(pairs), len(pairs), pairs[0][0], pairs[-1][0], behind)
+    count = sum(len(keys) for keys, _ in parts)
+    pieces = [_LONG_LIST, count.to_bytes(4)]
+    for keys, values in parts:
+        pairs = pc.binary_join_element_wise(_PAIR, _heads(keys), keys, _heads(values), values, b"")
+        _, offsets, data = pairs.buffers()
+        pieces.append(data[: int(np.frombuffer(offsets, np.int32)[len(pairs)])])
+    return Packed(b"".join(pieces), count, parts[0][0][0].as_py(), parts[-1][0][-1].as_py(), behind)
 
 
 class Restoring:
@@ -101,19 +126,19 @@ class Restoring:
         """Take a page in place of the one before."""
         self.close()
         try:
-            page = _decode(data)
-        except msgspec.MsgspecError as error:
-            return Renumbered(None, [], str(error))
+            page = rows_of(data)
+        except NetworkError as error:
+            return Renumbered(0, None, [], error.message)
         rows = dict(self._renumbered(page))
         if not rows:
-            return Renumbered(None, [])
+            return Renumbered(0, None, [])
         keys = sorted(rows)
         span, large = (keys[0], keys[-1]), []
         if max(map(len, rows.values())) > sliced.PIECE:
             large = [(key, rows.pop(key)) for key in keys if len(rows[key]) > sliced.PIECE]
             keys = sorted(rows)
         self._keys, self._values = keys, list(map(rows.__getitem__, keys))
-        return Renumbered(span, large)
+        return Renumbered(len(keys) + len(large), span, large)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
         """Write the page as versions of a timestamp. No file has keys on both sides of a boundary."""

@@ -279,6 +279,7 @@ class RestoreRequest(msgspec.Struct, frozen=True, tag=True):
 class Renumbered(msgspec.Struct, frozen=True):
     """A page that such a job has taken."""
 
+    count: int
     span: tuple[bytes, bytes] | None
     """The first and the last new key; None: the page has no row that is wanted."""
     large: list[tuple[bytes, bytes]]

@@ -221,15 +221,18 @@ def serve() -> None:
     """The worker's side: do what comes through the pipe until it ends."""
     gc.disable()  # nothing here has cycles, and millions of small objects are looked at for them
     sys.meta_path.insert(0, _NoPandas())
-    importlib.import_module("shardforge.sql.bulk.jobs")  # while the node prepares the first job
+    importlib.import_module("shardforge.storage.sst.long_scans")  # while the node prepares the first job
     requests = msgspec.msgpack.Decoder(tuple[str, tuple[Request]])
     calls = msgspec.msgpack.Decoder(tuple[str, tuple[Any, ...]])
     source, target = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # whatever a library prints goes to the log
-    worker = InPlace()
+    worker, is_new = InPlace(), True
     while message := _read(source):
         try:
             method, arguments = calls.decode(message)
+            if is_new and method == "end":  # it is only being warmed. A backup needs a fifth of these modules
+                importlib.import_module("shardforge.sql.bulk.jobs")
+            is_new = False
             if method == "begin":
                 worker.end()
                 worker.begin(requests.decode(message)[1][0])

@@ -1,0 +1,120 @@
+"""Full backups and restores go by blocks: the node takes no row, and any cut into blocks and pages gives the same."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from shardforge.backup import by_workers, creation, recovery
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.plan import Selection
+from shardforge.backup.state import State
+from shardforge.errors import NetworkError
+from shardforge.ids import Timestamp
+from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.bulk.restored_pages import Blocks, rows_of
+from shardforge.storage import mvcc
+from shardforge.txn.feeds.history import Wanted
+from shardforge.versions import OLDEST
+from tests.inprocess import MEMORY, run, running_node, session_of
+
+BACK = Selection("shardforge", "t", "back")
+FILL = "INSERT INTO t SELECT g, md5(g::text) FROM generate_series({}, {}) g"
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_blocks_bring_what_rows_do(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    pick = random.Random(seed)
+    monkeypatch.setattr(by_workers, "PAGE_BYTES", pick.randrange(100, 900))
+    async with running_node() as node:
+        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await run(session, FILL.format(1, 60))
+        await creation.create(cluster, archive, keep_seconds=600)
+        for round_ in range(3):
+            for _ in range(8):
+                await run(session, f"UPDATE t SET v = v || '.' WHERE id % 9 = {pick.randrange(4)}")
+                await run(session, f"DELETE FROM t WHERE id = {pick.randrange(60)}")
+            await run(session, FILL.format(100 * round_ + 100, 100 * round_ + 130))
+            last = await creation.create(cluster, archive, keep_seconds=600, full=not round_)
+            for at in (last.until, Timestamp(pick.randint(last.since, last.until))):
+                state, spans = await State.find(archive, at), [(b"a", b"\xfe")]
+                rows = [row async for part in state.rows(spans) for row in part]
+                behind = pick.choice([b"", pick.choice(rows)[0]])
+                pages = [page async for page in state.blocks(spans, behind, pick.randrange(1, 2000))]
+                found = [row for page in pages for row in sorted(rows_of(recovery._encode(page)))]
+                assert found == [row for row in rows if row[0] > behind]
+        await recovery.restore(cluster, archive, wanted=BACK)
+        assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
+
+
+async def test_a_worker_reads_the_versions_that_the_node_would(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(by_workers, "PAGE_BYTES", 150)
+    async with running_node() as node:
+        session, cluster, store = session_of(node), LocalCluster(node.instance), node.instance.store
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await run(session, FILL.format(1, 30))
+        moments = []
+        for step in range(6):
+            moments.append(await store.protected_timestamps.begin(f"a{step}", 60))
+            await run(session, f"UPDATE t SET v = '{step}' WHERE id % 3 = 0")
+            await run(session, f"DELETE FROM t WHERE id % 10 = {step}")
+        wanted = Wanted(Timestamp(0), moments[2], moments[4])
+        found, cursor = [], b"k"
+        while cursor:
+            page = await cluster.read(wanted, cursor)
+            found, cursor = found + (rows_of(page.data) if page.count else []), page.cursor
+        assert found == (await store.history.page(wanted, b"", 1 << 20)).pairs
+
+
+async def test_a_cluster_of_the_previous_version_gets_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_node() as node:
+        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await run(session, FILL.format(1, 60))
+        await creation.create(cluster, archive)
+        monkeypatch.setattr(node.host.gate, "version", OLDEST)
+        monkeypatch.delattr(State, "blocks")
+        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
+
+
+@pytest.mark.parametrize("data", [b"", b"\x81\xa2at\x01", recovery._encode(Blocks(1, b"", b"z", [b"\x01"], []))])
+def test_a_page_that_cannot_be_read_is_refused(data: bytes) -> None:
+    with pytest.raises(NetworkError, match="cannot be read"):
+        rows_of(data)
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_the_node_takes_no_row_of_a_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With real files and a real worker, whose job lasts over several pages. One row is stored in pieces."""
+    monkeypatch.setattr(by_workers, "PAGE_BYTES", 100_000)
+    monkeypatch.setattr(by_workers, "SMALL_BYTES", 50_000)
+    looked_at, newest_pairs = [], mvcc.newest_pairs
+    monkeypatch.setattr(
+        mvcc, "newest_pairs", lambda pairs, *more: looked_at.extend(pairs) or newest_pairs(pairs, *more)
+    )
+    config = replace(
+        MEMORY,
+        storage=replace(MEMORY.storage, engine="rocksdb"),
+        cluster=replace(MEMORY.cluster, data_directory=str(tmp_path / "data")),
+    )
+
+    async def main() -> None:
+        async with running_node(config) as node:
+            session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+            await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text UNIQUE, w text)")
+            await run(session, FILL.format(1, 15_000))
+            await run(session, "DELETE FROM t WHERE id % 100 = 0")
+            await creation.create(cluster, archive)
+            await run(session, "UPDATE t SET w = repeat('x', 3000000) WHERE id = 7")
+            await creation.create(cluster, archive)
+            assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 2 * 14_850
+            assert len(looked_at) < 3000
+            assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
+
+    asyncio.run(main())
