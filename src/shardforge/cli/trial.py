@@ -52,14 +52,12 @@ async def _looked_through(catalog: CatalogStore) -> AsyncIterator[str]:
 
 
 async def _count(catalog: CatalogStore, table: Table, index: Index) -> int:
-    space = IndexSpace(table, index)
-    owns = space.owner()
     transaction = catalog.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     count = 0
     try:
-        async with aclosing(transaction.scan_spans(space.whole())) as chunks:
+        async with aclosing(transaction.scan_index(IndexSpace(table, index))) as chunks:
             async for chunk in chunks:
-                count += len(chunk) if owns is None else sum(owns(key) for key, _ in chunk)
+                count += len(chunk)
     finally:
         await transaction.rollback()
     return count

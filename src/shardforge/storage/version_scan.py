@@ -1,13 +1,14 @@
 """The rows of a span that a reader sees, a list at a time, from an iterator over the engine's versions (`mvcc`). PURE.
 
 It seeks past the versions of a row that its reader does not need, and jumps over deleted rows by the shard's `Gaps`.
+Where tables lie between each other, it seeks past the rows of the other tables too.
 Each read begins with a seek, so many scans may take turns on one iterator.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator
+from typing import Final, TypeAlias
 
 from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.storage import mvcc
@@ -23,13 +24,23 @@ PASSED_MIN: Final = 32
 """Fewer versions between two rows make no gap that is worth a note."""
 LOOKED_MAX: Final = 1024
 """A read ends with the key that brings the versions it has looked at to this number: less than a millisecond."""
+PROBE_ROWS: Final = 2
+"""A scan among other tables' rows reads this many after a seek. It doubles them until it meets a long run."""
 _AFTER_OLDEST: Final = b"\xff" * 9
+
+Onward: TypeAlias = Callable[[bytes], bytes | None]
+"""None for a key that a scan wants. For any other key, a bound behind it before which no key is wanted."""
 
 
 class VersionScan:
     """A scan at one timestamp. `start` and `end` bound what it has not read yet."""
 
-    def __init__(self, timestamp: int, reverse: bool) -> None:
+    def __init__(self, timestamp: int, reverse: bool, onward: Onward | None = None) -> None:
+        """With `onward`, a forward scan leaves out the keys that are not wanted."""
+        self._onward = None if reverse else onward
+        self._probe = PROBE_ROWS
+        self.left_out = 0
+        """The rows that it has read and not wanted, since its user set this to zero."""
         self._timestamp = timestamp
         self._seen = mvcc.newest_suffix(timestamp)
         self._reverse = reverse
@@ -57,6 +68,26 @@ class VersionScan:
 
     def read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
         """The next rows: `count` of them, unless it ends, `is_due` or is `stuck` before. Raises: StorageError."""
+        onward = self._onward
+        if onward is None:
+            return self._read(walk, gaps, count)
+        found: list[Pair] = []
+        while True:
+            rows = self._read(walk, gaps, min(self._probe, count - len(found)))
+            bounds = [onward(row[0]) for row in rows]
+            wanted = [rows[place] for place in range(len(rows)) if bounds[place] is None]
+            found += wanted
+            self.left_out += len(rows) - len(wanted)
+            bound = bounds[-1] if bounds else None
+            if bound is not None:
+                self.start = min(max(self.start, bound), self.end)
+            # Where tenants have a row or two, a seek for each would take longer than the steps.
+            is_long_run = bound is not None and bounds[len(bounds) // 2 - 1] == bound
+            self._probe = PROBE_ROWS if is_long_run else min(2 * self._probe, LOOKED_MAX)
+            if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
+                return found
+
+    def _read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
         found: list[Pair] = []
         while True:
             if self._reverse:

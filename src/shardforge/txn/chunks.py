@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, closing, suppress
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -29,6 +29,14 @@ async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk, None]:
         while (chunk := await scan.next(size)) is not None:
             yield chunk
             size = min(4 * size, CHUNK_MAX)
+
+
+async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerator[Chunk, None]:
+    """The chunks of a scan without the keys of other tables, which own writes and older leaders still bring."""
+    with closing(scan):
+        while (chunk := await scan.next(CHUNK_MAX)) is not None:
+            if own := [pair for pair in chunk if owns(pair[0])]:
+                yield own
 
 
 async def count_spans(

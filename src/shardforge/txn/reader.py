@@ -11,8 +11,8 @@ from shardforge.shard.client.client import Shard
 from shardforge.shard.replica.reader import VersionReader
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.streamed import Streamed
-from shardforge.txn.chunks import chunks_of, count_spans
-from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.chunks import chunks_of, count_spans, own_chunks
+from shardforge.txn.remote_filter import IndexKeys, RemoteFilter, filter_of_owner
 from shardforge.txn.rows import ReadSet
 from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, heads
 from shardforge.txn.spans import SpanScan
@@ -77,6 +77,15 @@ class Reader(ABC):
     def scan_spans(self, spans: Sequence[Bounds], *, reverse: bool = False) -> AsyncGenerator[Chunk, None]:
         """Chunks of (key, value) of one span after the other."""
         return chunks_of(self.open_scan(list(spans), reverse=reverse), CHUNK_MAX)
+
+    def scan_index(self, keys: IndexKeys, start: bytes = b"") -> AsyncGenerator[Chunk, None]:
+        """Chunks of all entries of an index, from a key on. The primary index has the rows.
+
+        Among tables with a shard key, it seeks from tenant to tenant, and so reads hardly any row of the others.
+        """
+        spans = [(max(start, low), high) for low, high in keys.whole() if start < high]
+        scan, owns = self.open_scan(spans, reverse=False, remote_filter=filter_of_owner(keys)), keys.owner()
+        return chunks_of(scan, CHUNK_MIN) if owns is None else own_chunks(scan, owns)
 
     def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int, None]:
         """How many rows there are in the spans, portion by portion; their bounds are prefixes of keys."""

@@ -86,7 +86,8 @@ class SpanScan(Scan):
         if versions is None:
             self._timestamp = self._view.snapshot or await self._view.read_timestamp()
             self._coordinator.snapshots.pin(self._timestamp)
-            versions = self._begun = VersionScan(self._timestamp, self.reverse)
+            onward = None if self._remote_filter is None else self._remote_filter.onward
+            versions = self._begun = VersionScan(self._timestamp, self.reverse, onward)
         found: Chunk = []
         self.numbers = []
         waited: Shard | None = None
@@ -273,7 +274,8 @@ class SpanScan(Scan):
     def _call_for(self, spans: Sequence[Bounds], goal: int, *, remote: bool) -> ScanSpans:
         # A message costs as much as many rows, so pages grow faster than goals do.
         size = min(max(goal, self._page), CHUNK_MAX)
-        data = self._remote_filter.data if remote and self._remote_filter is not None else b""
+        given = self._remote_filter
+        data = given.data if given is not None and (remote or given.onward is not None) else b""
         return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data)
 
     def _ask_ahead(self, shard: Shard, goal: int) -> list[int]:

@@ -56,6 +56,7 @@ from shardforge.shard.calls.messages import (
 )
 from shardforge.shard.copies.pending_keys import running
 from shardforge.shard.leader.leader import Leader, lost_locks
+from shardforge.shard.leader.sieve import Sieve
 from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid, too_old
 from shardforge.shard.state.command import KeyValue, intent_at
 from shardforge.storage import mvcc
@@ -238,7 +239,8 @@ class _Page:
         self._reverse: bool = call.reverse
         self._most: int = call.most
         self._passes = _filter_of(leader.sql.remote_filters, call.remote_filter)
-        self._versions = VersionScan(call.timestamp, call.reverse)
+        onward = self._passes.onward if isinstance(self._passes, Sieve) else None
+        self._versions = VersionScan(call.timestamp, call.reverse, onward)
         self._walk: Walk | None = None
         self._rows_left: int = call.rows_max
         self._sifted_left = SIFTED_ROWS_MAX
@@ -269,7 +271,8 @@ class _Page:
                 self._walk, self._leader.gaps, min(self._most - len(found), self._rows_left, self._sifted_left)
             )
             low, high = (low, versions.end) if self._reverse else (versions.start, high)
-            self._sifted_left -= len(rows)
+            self._sifted_left -= len(rows) + versions.left_out
+            versions.left_out = 0
             for key, value in rows:
                 self._bytes_left -= len(key) + len(value)
             if passes is not None:

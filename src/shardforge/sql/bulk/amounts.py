@@ -13,7 +13,6 @@ from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.client.router import R, Router
 from shardforge.shard.leader.stored import stored_amount, stored_tally
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.execute.remote_filter.terms import Owner, RemoteFilter, encode
 from shardforge.storage.estimation import Amount
 from shardforge.storage.tally import Tally
 from shardforge.txn.coordinator import Coordinator
@@ -55,8 +54,7 @@ async def amount_in(
     coordinator: Coordinator, spans: Sequence[Bounds], space: IndexSpace | None = None, *, enough: int = 0
 ) -> Amount:
     """The amount of one index's entries in the spans, or of all keys. `enough`: see `Measure`. Raises: 57P03."""
-    place = None if space is None else space.place()
-    owned = b"" if place is None else encode(RemoteFilter((), (), b"", (), (), b"", (), Owner(*place)))
+    owned = b"" if space is None else space.owner_filter()
     found, owns = Amount(0, 0, 0), None if space is None else space.owner()
     if coordinator.stale is not None:
         replicas = _parts(coordinator.stale.router, spans)

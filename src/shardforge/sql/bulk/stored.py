@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, READS_A_SEEK, ShardCopy
+from shardforge.sql.bulk.stretches import stretches_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage import mvcc
@@ -47,9 +48,10 @@ def stored_rows(
     copies: Sequence[ShardCopy], table: Table, timestamp: int, spans: Sequence[Bounds]
 ) -> Generator[Seen, None, None]:
     """The versions of a table's rows that a reader at a timestamp sees, some thousands at a time."""
-    owns, decided = IndexSpace(table, table.indexes[0]).owner(), b""
+    space = IndexSpace(table, table.indexes[0])
+    owns, decided = space.owner(), b""
     for copy in copies:
-        with closing(_of_engine(copy, spans) if Path(copy.path).is_dir() else _of_pages(copy)) as blocks:
+        with closing(_of_engine(copy, spans, space) if Path(copy.path).is_dir() else _of_pages(copy)) as blocks:
             for pairs in blocks:
                 seen = seen_at(pairs, timestamp, decided)
                 decided = seen.decided
@@ -136,13 +138,20 @@ def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, N
                 yield pairs_of(pairs)
 
 
-def _of_engine(copy: ShardCopy, spans: Sequence[Bounds]) -> Generator[Pairs, None, None]:
+def _of_engine(
+    copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace | None = None
+) -> Generator[Pairs, None, None]:
     opened = open_copy(Path(copy.path))
     with closing(opened.engine):
         for start, end in spans:
             low, high = mvcc.versions_of(max(start, copy.start), min(end, copy.end))
-            if low < high:
-                yield from pairs_between(opened, low, high, BLOCK_ROWS)
+            if low >= high:
+                continue
+            for stretch in [(low, high)] if space is None else stretches_of(opened.engine, space, low, high):
+                if stretch == (low, high):
+                    yield from pairs_between(opened, low, high, BLOCK_ROWS)
+                else:  # to open the files again for each tenant would take longer than the engine does
+                    yield from map(pairs_of, opened.engine.batches(*stretch, BLOCK_ROWS))
 
 
 def _of_pages(copy: ShardCopy) -> Generator[Pairs, None, None]:

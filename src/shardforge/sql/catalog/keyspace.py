@@ -8,7 +8,8 @@ The primary index holds the rows; an entry of another holds the row's key. An en
 that has a NULL in a unique one, ends with the primary key. PURE.
 A column with an `order` holds the sort key of its text. Callers give texts, and the shard key stays as it is.
 
-Reading a whole colocated table means reading everything with a shard key and keeping what is the table's: `owns` tells.
+A whole colocated table lies among everything that has a shard key. `owner` tells its keys from the others, and `onward`
+leads a scan from tenant to tenant (`Reader.scan_index`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from functools import cached_property, lru_cache
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from shardforge.encoding import keys
@@ -406,6 +408,39 @@ class IndexSpace:
         """Whether a key of a `whole` span is this index's; None when all are."""
         place = self.place()
         return None if place is None else owner_function(*place)
+
+    def onward(self) -> Callable[[bytes], bytes | None] | None:
+        """The function by which a scan of a `whole` span seeks past other keys; None when all are this index's."""
+        place = self.place()
+        return None if place is None else onward_function(*place)
+
+    def owner_filter(self) -> bytes:
+        """The remote filter that lets only this index's keys pass (`remote_filter.terms`); empty when all are its."""
+        place = self.place()
+        return b"" if place is None else msgpack.encode(((), (), b"", (), (), b"", (), place))
+
+
+def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes], bytes | None]:
+    """None for a colocated key of that index. For any other key, a bound behind it before which the index has none.
+
+    The key may be of a table whose shard key has other types. All keys that begin with the same bytes are still read
+    alike, so those of the index among them have its place at the same offset.
+    """
+    place = _pack_place(number, index)
+    steps = [shard_key_skipper(oid) for oid in shard_oids]
+
+    def onward(key: bytes) -> bytes | None:
+        at = 3
+        for skip in steps:
+            at = skip(key, at)
+            if not 0 <= at <= len(key):
+                return key + b"\x00"
+        found = key[at : at + 8]
+        if found == place:
+            return None
+        return key[:at] + place if found < place else prefix_end(key[:at])
+
+    return onward
 
 
 def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes], bool]:

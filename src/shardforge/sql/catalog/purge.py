@@ -11,7 +11,8 @@ this work. A DDL statement of any process places a marker before it fills a stor
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
+from contextlib import aclosing
 from typing import Final
 
 from shardforge.encoding.keys import prefix_end
@@ -32,7 +33,6 @@ from shardforge.txn.coordinator import (
 )
 from shardforge.txn.store import Store
 
-Owns = Callable[[bytes], bool]
 _BATCH: Final = 1000
 _KEYS_A_ROUND: Final = 100_000
 PAUSE_SECONDS: Final = 1.0
@@ -129,12 +129,10 @@ class Purger:
 async def _remove(coordinator: Coordinator, dropped: codec.Dropped, horizon: Timestamp, limit: int) -> int:
     removed = 0
     for space in spaces_of(dropped):
-        owns = space.owner()
-        if owns is None:
+        if space.place() is None:
             await coordinator.clear(list(space.whole()), horizon)
-            continue
-        for start, end in space.whole():
-            removed += await _remove_span(coordinator, start, end, owns, limit - removed)
+        else:
+            removed += await _remove_among_others(coordinator, space, limit - removed)
     return removed
 
 
@@ -158,29 +156,27 @@ def _decoded(rows: Collection[tuple[bytes, bytes]]) -> list[tuple[bytes, codec.D
     return [(key, codec.decode_dropped(value)) for key, value in each(rows)]
 
 
-async def _remove_span(coordinator: Coordinator, start: bytes, end: bytes, owns: Owns, limit: int) -> int:
-    removed = 0
-    while removed < limit:
-        keys = await _keys(coordinator, start, end)
-        if not keys:
-            break
-        mine = [key for key in keys if owns(key)]
-        if mine:
-            await _delete(coordinator, mine)
-            removed += len(mine)
+async def _remove_among_others(coordinator: Coordinator, space: IndexSpace, limit: int) -> int:
+    removed, start = 0, b""
+    while removed < limit and (keys := await _keys(coordinator, space, start)):
+        await _delete(coordinator, keys)
+        removed += len(keys)
         start = keys[-1] + b"\x00"
     return removed
 
 
-async def _keys(coordinator: Coordinator, start: bytes, end: bytes) -> list[bytes]:
+async def _keys(coordinator: Coordinator, space: IndexSpace, start: bytes) -> list[bytes]:
     transaction = coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     keys: list[bytes] = []
     try:
-        async for chunk in transaction.scan(start, end, limit=_BATCH):
-            keys += [key for key, _ in chunk]
+        async with aclosing(transaction.scan_index(space, start)) as chunks:
+            async for chunk in chunks:
+                keys += [key for key, _ in chunk]
+                if len(keys) >= _BATCH:
+                    break
     finally:
         await transaction.rollback()
-    return keys
+    return keys[:_BATCH]
 
 
 async def _delete(coordinator: Coordinator, keys: list[bytes]) -> None:

@@ -113,13 +113,13 @@ class Filling:
 
     async def _read_here(self) -> AsyncGenerator[Step, None]:
         yield self._copy.create
-        transaction, owns = self._coordinator.begin_past(self._at), self._space.owner()
+        transaction = self._coordinator.begin_past(self._at)
         rows: list[bytes] = []
         size = 0
         try:
-            async with aclosing(transaction.scan_spans(self._space.whole())) as chunks:
+            async with aclosing(transaction.scan_index(self._space)) as chunks:
                 async for chunk in chunks:
-                    found = [value for key, value in chunk if owns is None or owns(key)]
+                    found = [value for _, value in chunk]
                     rows += found
                     size += sum(map(len, found))
                     if len(rows) >= BLOCK_ROWS or size >= BLOCK_BYTES:

@@ -14,6 +14,7 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_express
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.plan.accesses import Access, Bound, Match
 from shardforge.sql.plan.table_forms import space_of
+from shardforge.txn.remote_filter import filter_of_owner
 
 Pair: TypeAlias = tuple[bytes, bytes]
 Pairs: TypeAlias = list[Pair]
@@ -38,6 +39,8 @@ class AccessReader:
         self._high = self._bound(access.high, layout)
         self._shard = None if access.shard is None else [compile_expression(value, layout) for value in access.shard]
         self.owns = self.space.owner() if access.whole else None
+        self.sieve = filter_of_owner(self.space) if access.whole else None
+        """The filter by which its scans seek past the rows of other tables."""
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
         self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
         self.within = None if access.within is None else AccessReader(table, access.within, layout)

@@ -16,6 +16,7 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Pace
 from shardforge.sql.execute.inverted import InvertedReader, count_up_to
 from shardforge.sql.plan.accesses import Access
 from shardforge.txn.coordinator import RemoteFilter
+from shardforge.txn.remote_filter import filter_of_owner
 
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
@@ -48,7 +49,7 @@ def entries(reader: AccessReader, run: Run, row: Any = (), remote_filter: Remote
     if counted is not None and counted.access is access:
         run.counted = None
         return counted
-    spans = reader.spans(row, run)
+    spans, remote_filter = reader.spans(row, run), remote_filter or reader.sieve
     if access.merged and len(spans) > 1:
         return Merged(run, spans, reader.space.order_prefix(), access.reverse, remote_filter)
     return Spans(run, spans, access.reverse, remote_filter)
@@ -267,7 +268,7 @@ class _Searched(Cursor):
         source, owns, run = self._source, self._owns, self._run
         if source is None:
             if self._question is None:
-                source = Spans(run, self._inverted.rows.whole())
+                source = Spans(run, self._inverted.rows.whole(), False, filter_of_owner(self._inverted.rows))
             else:
                 keys = await self._inverted.row_keys(self._question, run)
                 source = Points(run, _to_fetch(self._reader, keys, run, self._row))

@@ -64,6 +64,15 @@ class _Spans:
         self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
         self._shared = any(table.sharding.kind == "colocated" for table in tables)
         self.table_of = table_finder(tables)
+        self._only = next((IndexSpace(one, one.indexes[0]) for one in tables if len(tables) == 1 and not more), None)
+
+    def onward(self) -> Callable[[bytes], bytes | None] | None:
+        """Return the function by which a scan of one table seeks past the others."""
+        return None if self._only is None else self._only.onward()
+
+    def owner_filter(self) -> bytes:
+        """Return the remote filter that does the same at another node."""
+        return b"" if self._only is None else self._only.owner_filter()
 
     def whole(self) -> list[Bounds]:
         """Return the spans in the order of their keys."""

@@ -111,7 +111,9 @@ class Sampler:
         rows: list[bytes] = []
         seen = size = 0
         for done, span in enumerate(spans, 1):
-            async with aclosing(self._transaction.scan(*span)) as chunks:
+            # A table among others has one span, and only its own rows count here.
+            scan = self._transaction.scan(*span) if self._owns is None else self._transaction.scan_index(self._space)
+            async with aclosing(scan) as chunks:
                 async for chunk in chunks:
                     rows += self._own(chunk)
                     seen += len(chunk)

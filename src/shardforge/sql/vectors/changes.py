@@ -31,6 +31,7 @@ class ChangedKeys:
 
     def __init__(self, coordinator: Coordinator, space: IndexSpace) -> None:
         self.noted = asyncio.Event()
+        self.space = space
         self._watcher = ChangeWatcher(coordinator, space, Timestamp(0), self._note, self.noted.set)
         self.spans, self.owns = self._watcher.spans, self._watcher.owns
         self.lost = True

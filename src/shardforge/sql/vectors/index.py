@@ -31,7 +31,6 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.vector_search import Proposal
 from shardforge.sql.vectors import files
 from shardforge.sql.vectors.changes import UNREAD_MAX, ChangedKeys
@@ -293,12 +292,11 @@ class VectorIndex:
 
     async def _enter_all(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> None:
         """Make the entries those of a snapshot's rows. No search uses them meanwhile."""
-        owns, before = self._changes.owns, len(entries.keys)
+        before = len(entries.keys)
         present = bytearray(before)
         entries.odd.clear()
-        async with aclosing(transaction.scan_spans(self._changes.spans)) as chunks:
-            async for chunk in chunks:
-                pairs: Pairs = chunk if owns is None else [pair for pair in chunk if owns(pair[0])]
+        async with aclosing(transaction.scan_index(self._changes.space)) as chunks:
+            async for pairs in chunks:
                 for start in range(0, len(pairs), ROWS_A_TURN):
                     part = pairs[start : start + ROWS_A_TURN]
                     keys = [key for key, _ in part]

@@ -29,6 +29,7 @@ from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.backlog import Backlog
 from shardforge.txn.feeds.change_watcher import ChangeWatcher, Keys
 from shardforge.txn.point_reads import values_at
+from shardforge.txn.remote_filter import IndexKeys
 
 BATCH = 250
 """This many keys are read twice between two yields: some milliseconds."""
@@ -178,14 +179,14 @@ async def read_changes(client: ShardClient, hints: Sequence[Hint]) -> list[Chang
 
 
 async def rows_at(
-    coordinator: Coordinator, keys: Keys, at: Timestamp
+    coordinator: Coordinator, keys: IndexKeys, at: Timestamp
 ) -> AsyncGenerator[list[tuple[bytes, bytes]], None]:
     """The keys and values that are there at a timestamp whose versions are kept."""
-    transaction, owns = coordinator.begin_past(at), keys.owner()
+    transaction = coordinator.begin_past(at)
     try:
-        async with aclosing(transaction.scan_spans(keys.whole())) as chunks:
+        async with aclosing(transaction.scan_index(keys)) as chunks:
             async for chunk in chunks:
-                yield [(key, value) for key, value in chunk if owns is None or owns(key)]
+                yield chunk
     finally:
         await transaction.rollback()
 

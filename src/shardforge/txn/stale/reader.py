@@ -18,7 +18,7 @@ from shardforge.shard.replica.reader import LargeRowError, ShardReader, too_old
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
-from shardforge.storage.version_scan import VersionScan
+from shardforge.storage.version_scan import Onward, VersionScan
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import Isolation
 from shardforge.txn.scan import UNLIMITED, Chunk, Scan
@@ -92,7 +92,7 @@ class StaleTransaction(Transaction):
     def open_scan(
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
-        return _ReplicaScan(self, spans, most, reverse)
+        return _ReplicaScan(self, spans, most, reverse, None if remote_filter is None else remote_filter.onward)
 
     def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> ShardReader | None:
         shard, _, high = self.replicas.router.part(start, end)
@@ -100,8 +100,11 @@ class StaleTransaction(Transaction):
 
 
 class _ReplicaScan(Scan):
-    def __init__(self, reader: StaleTransaction, spans: list[Bounds], most: int, reverse: bool) -> None:
+    def __init__(
+        self, reader: StaleTransaction, spans: list[Bounds], most: int, reverse: bool, onward: Onward | None
+    ) -> None:
         super().__init__(spans, most, reverse)
+        self._onward = onward
         self._reader = reader
         self._timestamp = Timestamp(0)
         self._number, self._start, self._end, self._left = -1, b"", b"", 0
@@ -109,7 +112,7 @@ class _ReplicaScan(Scan):
 
     async def next(self, goal: int) -> Chunk | None:
         self._timestamp = self._timestamp or await self._reader.read_timestamp()
-        versions = VersionScan(self._timestamp, self.reverse)
+        versions = VersionScan(self._timestamp, self.reverse, self._onward)
         found: Chunk = []
         self.numbers = []
         while len(found) < goal and not (found and versions.is_due):

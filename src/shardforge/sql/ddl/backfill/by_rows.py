@@ -80,12 +80,9 @@ async def _scan(
 ) -> AsyncGenerator[list[tuple[bytes, bytes]], None]:
     """Chunks of (row key, row bytes), every row of the table once."""
     transaction = reading or _newest(ddl)
-    space = IndexSpace(table, table.indexes[0])
-    owns = space.owner()
-    for start, end in space.whole():
-        async with aclosing(transaction.scan(start, end)) as chunks:
-            async for chunk in chunks:
-                yield chunk if owns is None else [pair for pair in chunk if owns(pair[0])]
+    async with aclosing(transaction.scan_index(IndexSpace(table, table.indexes[0]))) as chunks:
+        async for chunk in chunks:
+            yield chunk
 
 
 def _newest(ddl: Ddl) -> Transaction:

@@ -252,6 +252,12 @@ async def _fill_run(
         coordinator.snapshots.unpin(pinned)
 
 
+async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
+    if space.place() is None:
+        return sum([count async for count in reading.count(space.whole())])
+    return sum([len(chunk) async for chunk in reading.scan_index(space)])  # its spans hold other tables too
+
+
 async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
     """Whether a unique index that others keep up has an entry for each row: of two rows with one key, one has none.
 
@@ -260,10 +266,7 @@ async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
     await ddl.outlast_writers(table)
     reading = ddl.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
     try:
-        rows, entries = [
-            sum([count async for count in reading.count(IndexSpace(table, one).whole())])
-            for one in (table.indexes[0], index)
-        ]
+        rows, entries = [await _count_entries(reading, IndexSpace(table, one)) for one in (table.indexes[0], index)]
     finally:
         await reading.rollback()
     return rows == entries

@@ -154,10 +154,8 @@ class BulkWriter:
             for index in table.indexes:
                 if not index.unique or (numbers and index.number not in numbers):
                     continue
-                space = IndexSpace(table, index)
-                owns = space.owner()
-                async for chunk in transaction.scan_spans(space.whole()):
-                    total += len(chunk) if owns is None else sum(owns(key) for key, _ in chunk)
+                async for chunk in transaction.scan_index(IndexSpace(table, index)):
+                    total += len(chunk)
                     await yield_now()
         finally:
             await transaction.rollback()

@@ -123,11 +123,10 @@ async def _fill(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -
     rows = row_writer(ddl, table)
     entries = next(writer for writer in rows.indexes if writer.index.id == index.id)
     space = IndexSpace(table, table.indexes[0])
-    owns = space.owner()
     reading = ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     try:
-        async for chunk in reading.scan_spans(space.whole()):
-            keys = [key for key, _ in chunk if owns is None or owns(key)]
+        async for chunk in reading.scan_index(space):
+            keys = [key for key, _ in chunk]
             for start in range(0, len(keys), ROWS_A_BATCH):
                 batch = keys[start : start + ROWS_A_BATCH]
                 # A batch that waited for one row would keep the writers of its other rows waiting too.

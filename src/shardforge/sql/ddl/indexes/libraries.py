@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.cleanup import followed_by
-from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -114,10 +113,7 @@ async def _has_entries_of_rows(ddl: Ddl, table: Table, index: Index, reading: Tr
 
 
 async def _count_entries(space: IndexSpace, reading: Transaction) -> int:
-    owns, count = space.owner(), 0
-    async for chunk in reading.scan_spans(space.whole()):
-        count += len(chunk) if owns is None else sum(owns(key) for key, _ in each(chunk))
-    return count
+    return sum([len(chunk) async for chunk in reading.scan_index(space)])
 
 
 async def _with_checked_bounds(ddl: Ddl, table: Table) -> Table:

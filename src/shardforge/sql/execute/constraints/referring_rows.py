@@ -23,6 +23,7 @@ from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types.collation.values import keys_in
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+from shardforge.txn.remote_filter import filter_of_owner
 
 Found = tuple[int, bytes, Row]
 """A referring row: the place of the key that it refers to, its own key, and its values."""
@@ -91,8 +92,9 @@ class ReferringRows:
         found: Sequence[bytes] = []
         index, writer = self._index, self._writer
         owns = writer.primary.owner() if index is None else None
+        sieve = filter_of_owner(writer.primary) if index is None else None
         for spans in [writer.primary.whole()] if index is None else self._spans(index, keys):
-            with closing(run.transaction.open_scan(spans, reverse=False)) as scan:
+            with closing(run.transaction.open_scan(spans, reverse=False, remote_filter=sieve)) as scan:
                 while (chunk := await scan.next(BATCH_ROWS)) is not None:
                     if index is not None:
                         some = [key if index.primary else value for key, value in chunk]

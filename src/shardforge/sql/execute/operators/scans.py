@@ -77,7 +77,8 @@ class TableScanOperator(Operator):
             return None
         if rows_wanted is not None and access.merged and rows_wanted < access.spans:
             return None  # each span would be read up to its first row that passes
-        return RemoteFilter(lambda: maker.make(run))
+        sieve = self.access.sieve
+        return RemoteFilter(lambda: maker.make(run), None if sieve is None else sieve.onward)
 
     def passing(self, rows: list[Row], run: Run) -> list[Row]:
         """The rows that pass the scan's condition."""

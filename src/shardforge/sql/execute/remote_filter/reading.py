@@ -13,9 +13,10 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.scheduler import fast_paths
+from shardforge.shard.leader.sieve import Sieve
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.keyspace import owner_function
+from shardforge.sql.catalog.keyspace import onward_function, owner_function
 from shardforge.sql.execute.expressions import compile_condition
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.pushable import is_pushable
@@ -38,7 +39,8 @@ def read_remote_filter(data: bytes) -> Passes:
     """
     remote_filter = terms.decode(data)
     try:
-        return _passes(remote_filter)
+        passes, owner = _passes(remote_filter), remote_filter.owner
+        return passes if owner is None else Sieve(passes, onward_function(owner.number, owner.index, owner.shard_oids))
     except DatabaseError as error:
         raise NetworkError(f"a remote filter cannot be used: {error}") from error
     except Exception as error:  # whatever else is wrong with it: types that do not fit, above all

@@ -1,0 +1,41 @@
+"""Where a table with a shard key lies in a copy of a shard, so that a worker need not read the other tables. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.ids import Bounds
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.storage.engine import Engine
+
+RUN_MIN: Final = 256
+"""Fewer pairs of other tables in a row are read sooner than they are left out."""
+PROBES_MAX: Final = 16
+"""After so many seeks that left nothing out, the tenants are small here. The next ones are then kept without a look."""
+_SUFFIX: Final = 8
+
+
+def stretches_of(engine: Engine, space: IndexSpace, low: bytes, high: bytes) -> Iterator[Bounds]:
+    """Ascending spans of engine keys, which have all that an index has between `low` and `high`, and little else."""
+    onward, infix = space.onward(), space.infix()
+    begin = at = low
+    probes = 0
+    while onward is not None and at < high and (pair := next(engine.scan_stubs(at, high), None)) is not None:
+        mark, key = pair[0][:1], pair[0][1:-_SUFFIX]
+        bound, probes = onward(key), probes + 1
+        if bound is None:
+            at = prefix_end(mark + key[: key.index(infix) + len(infix)])
+        else:
+            behind = min(max(mark + bound, prefix_end(mark + key)), high)
+            if next(islice(engine.scan_stubs(at, behind), RUN_MIN, None), None) is not None:
+                if begin < at:
+                    yield begin, at
+                begin, probes = behind, 0
+            at = behind
+        if probes >= PROBES_MAX:
+            at, probes = max(at, prefix_end(mark + key[:2])), 0  # a 256th of the tenants has this first byte of a hash
+    if begin < high:
+        yield begin, high

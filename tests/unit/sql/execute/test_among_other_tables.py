@@ -1,0 +1,76 @@
+"""A table with a shard key is read from tenant to tenant, without the rows of the other tables."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from shardforge.encoding.keys import colocated_prefix
+from shardforge.ids import Timestamp
+from shardforge.shard.calls.messages import ScanSpans
+from shardforge.sql.bulk.stretches import stretches_of
+from shardforge.sql.catalog.keyspace import IndexSpace, onward_function, owner_function
+from shardforge.sql.execute.remote_filter import terms
+from shardforge.sql.session.session import Session
+from shardforge.sql.types import oids
+from tests.inprocess import run, running_node, session_of
+from tests.unit.sql.test_linear_statements import calls
+
+COLUMNS = "(tenant int, id int, n int, PRIMARY KEY (tenant, id)) WITH (shard_key = 'tenant')"
+
+
+async def fill(session: Session, table: str, rows: int) -> None:
+    await run(session, f"CREATE TABLE {table} {COLUMNS}")
+    await run(session, f"INSERT INTO {table} SELECT n % 4, n, n FROM generate_series(1, {rows}) n")
+
+
+async def migrate(session: Session, table: str) -> None:
+    await run(session, f"CREATE INDEX ON {table} (tenant, n)")
+    await run(session, f"ALTER TABLE {table} ADD CHECK (n > 0)")
+    await run(session, f"ANALYZE {table}")
+    assert await run(session, f"SELECT count(*), sum(id + n) FROM {table}") == [(6, 42)]
+
+
+async def test_a_small_table_costs_the_same_beside_few_and_many_rows() -> None:
+    async with running_node() as node:
+        session, costs = session_of(node), []
+        for rows in 100, 2000:
+            await fill(session, f"before{rows}", rows)
+            await fill(session, f"small{rows}", 6)
+            await fill(session, f"after{rows}", rows)
+            costs.append(await calls(migrate(session, f"small{rows}"), "shardforge.storage.version_scan"))
+        assert costs[1] <= 1.5 * costs[0], costs
+
+        table = session.catalog.table(None, "small2000", ["public"])
+        space, shard = IndexSpace(table, table.indexes[0]), session.coordinator.router.shard_of(b"g")
+        assert terms.decode(space.owner_filter()).owner == terms.Owner(*space.place())
+        _, low, high = session.coordinator.router.part(b"g", b"h")
+        now = Timestamp(await session.coordinator.oracle.next())
+        asked = shard.ask(ScanSpans([(low, high)], now, False, 1000, 1000, space.owner_filter()))
+        assert await calls(asked, "shardforge.storage.version_scan") < 1000  # as the leader of another node reads
+
+        engine, owns = shard.leader.engine, space.owner()
+        stored = [key for key, _ in engine.scan(b"vg", b"vh")]
+        kept = [key for span in stretches_of(engine, space, b"vg", b"vh") for key, _ in engine.scan(*span)]
+        assert [key for key in kept if owns(key[1:])] == [key for key in stored if owns(key[1:])] != []
+        assert len(kept) < len(stored) / 10
+
+
+@pytest.mark.parametrize("own", [(oids.INT4,), (oids.TEXT,), (oids.UUID,), (oids.INT4, oids.TEXT)])
+def test_no_key_of_the_table_is_passed_over_among_shard_keys_of_other_types(own: tuple[int, ...]) -> None:
+    draw = Random(1)
+    values = {oids.INT4: range(5), oids.TEXT: ["", "a", "ab", "long text"], oids.UUID: [bytes(16), b"\x07" * 16]}
+    keys = set()
+    for _ in range(600):
+        number = draw.randrange(1, 6)
+        types = own if number == 3 else draw.choice([own, *[(oid,) for oid in values], (oids.INT4, oids.INT4)])
+        prefix = colocated_prefix([draw.choice(values[oid]) for oid in types], types, number, draw.randrange(2))
+        keys.add(b"g\0\0" + prefix[3:] + draw.randbytes(2))  # as if all hashes were equal
+    onward, owns = onward_function(3, 1, own), owner_function(3, 1, own)
+    wanted = [key for key in keys if owns(key)]
+    assert wanted
+    for key in keys:
+        bound = onward(key)
+        assert (bound is None) == owns(key)
+        assert bound is None or (bound > key and not any(key < other < bound for other in wanted))
