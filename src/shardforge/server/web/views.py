@@ -167,6 +167,7 @@ async def _plan(text: str, session: Session) -> list[str]:
         prepared = session.prepare(text)
         if prepared is not None and prepared.gathered is not None:  # its plan has other parameters than its text
             prepared = session.prepare_again(prepared)
+        prepared = prepared and session.with_partitions(prepared, None)
     except DatabaseError as error:
         return [f"There is no plan without the statement's values and session: {error.message}"]
     if prepared is None or prepared.executable is None:

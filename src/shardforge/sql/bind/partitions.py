@@ -1,17 +1,22 @@
 """A partitioned table in FROM, or one that others inherit from: the rows of its parts, one after the other.
 
-What reads the bound tree sees the partitions' own tables. Rights are those on the table that is named.
+A table with children is bound as the union of its members. A partitioned table stays one scan, until a plan replaces it
+by the partitions that it needs (`partitions_read`). Rights are those on the table that is named.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
+from typing import NamedTuple, TypeAlias
 
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.inheritance import attnums_by_name, has_children, is_private, members
+from shardforge.sql.bind.partition_maps import Kept, partition_map, partitions_in_order
 from shardforge.sql.bind.query.from_items import TABLE_OID, Pairs, TableItem
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.bind.tables import with_virtual_columns
+from shardforge.sql.bind.tables import SYSTEM_TYPES, with_virtual_columns
 from shardforge.sql.bind.tree import (
     ColumnId,
     ColumnRef,
@@ -25,7 +30,6 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
-from shardforge.sql.catalog.partitioning import PartitionMap, bound_order
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
@@ -36,23 +40,11 @@ def partitions_of(catalog: CatalogSnapshot, table: Table) -> list[Table]:
     return [partition for partition in found if partition is not None]
 
 
-def partitions_in_order(catalog: CatalogSnapshot, table: Table) -> list[Table]:
-    """A table's partitions in the order of their bounds. Rows are read in this order, and triggers show it."""
-    return sorted(partitions_of(catalog, table), key=lambda part: () if part.bound is None else bound_order(part.bound))
-
-
 def with_partitions(catalog: CatalogSnapshot, table: Table) -> Iterator[Table]:
     """A table, and its partitions at every level."""
     yield table
     for partition in partitions_of(catalog, table):
         yield from with_partitions(catalog, partition)
-
-
-def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
-    """The map from the rows of a partitioned table to the oids of its partitions."""
-    assert table.partitioning is not None, "asked of partitioned tables"
-    bounds = [(part.id, part.bound) for part in partitions_of(catalog, table) if part.bound is not None]
-    return PartitionMap(table.partitioning, bounds)
 
 
 def attnums_in(table: Table, partition: Table) -> dict[int, int]:
@@ -78,78 +70,112 @@ class PartitionedItem(TableItem):
         self._shared = shared
 
     def _rows(self, used: Pairs) -> Relation:
-        assert self.table is not None, "it is a table's"
-        types = {column.attnum: column.type for column in (*self.columns, *self.system.values())} | {
-            TABLE_OID: oids.OID
-        }
-        scans = [self._scan(partition, attnums, within, used, types) for partition, attnums, within in self._leaves()]
-        if not scans:
-            return Scan(self.table, self.alias or "", used)
-        columns, kinds = tuple(column for column, _ in used), tuple(types[attnum] for _, attnum in used)
-        return self._joined(scans, columns, kinds)
+        table, shared = self.table, self._shared
+        assert table is not None, "it is a table's"
+        if table.partitioning is not None:
+            return Scan(table, self.alias or "", used, spread=1)
+        family = [
+            _Part(member, {**attnums, OWNER_COLUMN: TABLE_OID}, ())
+            for member, attnums in members(shared.catalog, table)
+            if member.id == table.id or not is_private(shared.catalog, member, shared.session_path)
+        ]
+        types = {column.attnum: column.type for column in (*self.columns, *self.system.values())}
+        return _Union(self.alias or "", used, types | {TABLE_OID: oids.OID}, shared.new_column).of(family)
 
-    def _leaves(self) -> Iterator[tuple[Table, dict[int, int], tuple[Within, ...]]]:
-        """The tables that hold rows, each with the attnums there by those here, and what it holds."""
-        assert self.table is not None, "it is a table's"
-        if self.table.partitioning is None:
-            catalog = self._shared.catalog
-            for member, attnums in members(catalog, self.table):
-                if member.id == self.table.id or not is_private(catalog, member, self._shared.session_path):
-                    yield member, {**attnums, OWNER_COLUMN: TABLE_OID}, ()
-            return
-        same = {column.id: column.id for column in self.table.columns}
-        waiting: list[tuple[Table, dict[int, int], tuple[Within, ...]]] = [(self.table, same, ())]
-        while waiting:
-            table, attnums, within = waiting.pop()  # depth first
-            if table.partitioning is None:
-                yield table, attnums, within
-                continue
-            known = partition_map(self._shared.catalog, table)
-            for partition in reversed(partitions_in_order(self._shared.catalog, table)):
-                renamed = attnums_in(table, partition)
-                above = [replace_attnums(level, renamed) for level in within]
-                key = tuple(renamed.get(part.column_id, 0) for part in table.partitioning.columns)
-                theirs = {own: renamed[there] for own, there in attnums.items() if there in renamed}
-                waiting.append((partition, theirs, (*above, Within(known, partition.id, key))))
 
-    def _scan(
-        self, partition: Table, attnums: dict[int, int], within: tuple[Within, ...], used: Pairs, types: dict[int, int]
-    ) -> tuple[Relation, tuple[ColumnId, ...]]:
+class _Part(NamedTuple):
+    """A table that holds rows of another one."""
+
+    table: Table
+    attnums: dict[int, int]
+    """Its own attnums, by those of the table that is named."""
+    within: tuple[Within, ...]
+
+
+def partitions_read(
+    catalog: CatalogSnapshot, scan: Scan, kept: Kept | None, new_column: Callable[[], ColumnId]
+) -> Relation:
+    """The rows of all or of the `kept` partitions, in the place of a scan that is `spread`."""
+    leaves = list(_leaves(catalog, scan.table, kept))
+    if not leaves:
+        return replace(scan, spread=0)
+    types = SYSTEM_TYPES | {column.id: column.type_oid for column in scan.table.columns}
+    union = _Union(scan.alias, scan.columns, types, new_column)
+    return union.of_chosen(leaves[0]) if kept is not None and len(leaves) == 1 else union.of(leaves)
+
+
+def _leaves(catalog: CatalogSnapshot, root: Table, kept: Kept | None) -> Iterator[_Part]:
+    waiting = [_Part(root, {column.id: column.id for column in root.columns}, ())]
+    while waiting:
+        yield_point()
+        table, attnums, within = part = waiting.pop()  # depth first
+        if table.partitioning is None:
+            yield part
+            continue
+        known = partition_map(catalog, table)
+        for partition in reversed(partitions_in_order(catalog, table, kept)):
+            renamed = attnums_in(table, partition)
+            above = [replace_attnums(level, renamed) for level in within]
+            key = tuple(renamed.get(column.column_id, 0) for column in table.partitioning.columns)
+            theirs = {own: renamed[there] for own, there in attnums.items() if there in renamed}
+            waiting.append(_Part(partition, theirs, (*above, Within(known, partition.id, key))))
+
+
+_Rows: TypeAlias = tuple[Relation, tuple[ColumnId, ...]]
+
+
+class _Union:
+    """Makes the relation that has the `used` columns of a table from its parts."""
+
+    def __init__(self, alias: str, used: Pairs, types: dict[int, int], new_column: Callable[[], ColumnId]) -> None:
+        self._alias = alias
+        self._used = used
+        self._columns = tuple(column for column, _ in used)
+        self._types = tuple(types[attnum] for _, attnum in used)
+        self._new_column = new_column
+
+    def of(self, parts: Sequence[_Part]) -> Relation:
+        """UNION ALL of the parts."""
+        return self._joined([self._scan(part) for part in parts], self._columns)
+
+    def of_chosen(self, part: _Part) -> Relation:
+        """The only partition that a statement needs. It is read as a table of its own, so the fast paths apply."""
+        if any(attnum > 0 and attnum not in part.attnums for _, attnum in self._used):
+            return self.of([part])
+        pairs = tuple((column, part.attnums[attnum] if attnum > 0 else attnum) for column, attnum in self._used)
+        return Scan(part.table, self._alias, pairs)
+
+    def _scan(self, part: _Part) -> _Rows:
         pairs: list[tuple[ColumnId, int]] = []
         outputs: list[tuple[ColumnId, Expression]] = []
-        for _, attnum in used:
-            column = self._shared.new_column()
-            there = attnums.get(attnum, 0) if attnum > 0 else attnum
-            value: Expression = Const(None, types[attnum])
+        for (_, attnum), oid in zip(self._used, self._types, strict=True):
+            column = self._new_column()
+            there = part.attnums.get(attnum, 0) if attnum > 0 else attnum
+            value: Expression = Const(None, oid)
             if there or attnum == 0:
                 pairs.append((column, there))
-                value = ColumnRef(column, types[attnum])
-            outputs.append((self._shared.new_column(), value))
-        scan = Scan(partition, self.alias or "", tuple(pairs), within, part=True)
+                value = ColumnRef(column, oid)
+            outputs.append((self._new_column(), value))
+        scan = Scan(part.table, self._alias, tuple(pairs), part.within, part=True)
         if len(pairs) == len(outputs):
             return scan, tuple(column for column, _ in pairs)
         return Project(scan, tuple(outputs)), tuple(column for column, _ in outputs)
 
-    def _joined(
-        self,
-        parts: Sequence[tuple[Relation, tuple[ColumnId, ...]]],
-        columns: tuple[ColumnId, ...],
-        types: tuple[int, ...],
-    ) -> Relation:
+    def _joined(self, parts: Sequence[_Rows], columns: tuple[ColumnId, ...]) -> Relation:
         """UNION ALL of the parts, as a tree that is not deep."""
         if len(parts) == 1:
             relation, given = parts[0]
-            outputs = zip(columns, given, types, strict=True)
+            outputs = zip(columns, given, self._types, strict=True)
             return Project(relation, tuple((column, ColumnRef(own, oid)) for column, own, oid in outputs))
-        halves: list[tuple[Relation, tuple[ColumnId, ...]]] = []
+        halves: list[_Rows] = []
         for half in (parts[: len(parts) // 2], parts[len(parts) // 2 :]):
             if len(half) == 1:
                 halves.append(half[0])
             else:
-                made = tuple(self._shared.new_column() for _ in columns)
-                halves.append((self._joined(half, made, types), made))
+                made = tuple(self._new_column() for _ in columns)
+                halves.append((self._joined(half, made), made))
         (left, left_columns), (right, right_columns) = halves
-        return SetOperation("union", True, left, right, left_columns, right_columns, columns, types)
+        return SetOperation("union", True, left, right, left_columns, right_columns, columns, self._types)
 
 
 def replace_attnums(level: Within, renamed: dict[int, int]) -> Within:

@@ -53,7 +53,7 @@ SYSTEM_COLUMNS: Final = {
     "tableoid": (TABLE_OID, oids.OID),
 }
 """Name -> (attnum, type)."""
-_SYSTEM_TYPES: Final = dict(SYSTEM_COLUMNS.values()) | {ROW_KEY: oids.BYTEA}
+SYSTEM_TYPES: Final = dict(SYSTEM_COLUMNS.values()) | {ROW_KEY: oids.BYTEA}
 
 
 class RowItem(RelationItem):
@@ -180,7 +180,7 @@ def with_virtual_columns(
     for own, attnum in used:
         column = columns.get(attnum)
         if column is None:
-            outputs.append((own, ColumnRef(ids[attnum], _SYSTEM_TYPES[attnum])))
+            outputs.append((own, ColumnRef(ids[attnum], SYSTEM_TYPES[attnum])))
         elif own in computed:
             outputs.append((own, _generated(shared, table, column, ids)))
         else:

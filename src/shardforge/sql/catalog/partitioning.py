@@ -8,14 +8,17 @@ Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (get_partition_for_
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
+from itertools import product
+from math import prod
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from shardforge.encoding.keys import KeyEncoder, key_encoder
 from shardforge.ids import TableId
+from shardforge.scheduler.yielding import each
 from shardforge.sql.types.collation.orders import is_deterministic, with_digest
 from shardforge.sql.types.collation.values import key_type, keys_in
 from shardforge.sql.types.hashes import partition_hash
@@ -112,9 +115,14 @@ class PartitionMap:
         self._encode = bound_encoder(columns) if self._strategy != HASH else None
         self.default: int | None = None
         self._listed: dict[bytes, int] = {}
-        self._hashed: list[tuple[int, int, int]] = []
+        self._hashed: dict[int, dict[int, int]] = {}
+        """By modulus and remainder."""
+        self._bounds = dict(sorted(partitions, key=lambda pair: bound_order(pair[1])))
+        self.names = tuple(self._bounds)
+        """All partitions, in the order in which they are read."""
+        self._places = {name: place for place, name in enumerate(self.names)}
         ranges: list[tuple[bytes, bytes, int]] = []
-        for name, bound in partitions:
+        for name, bound in self._bounds.items():
             if bound.default:
                 self.default = name
             elif self._strategy == LIST:
@@ -122,12 +130,17 @@ class PartitionMap:
             elif self._strategy == RANGE:
                 ranges.append((bound.lower, bound.upper, name))
             else:
-                self._hashed.append((bound.modulus, bound.remainder, name))
-        ranges.sort()
+                self._hashed.setdefault(bound.modulus, {})[bound.remainder] = name
+        if self._strategy == LIST:  # each value is a range of its own
+            ranges = sorted((key, key + ABOVE_ALL, name) for key, name in self._listed.items() if key != NULL_KEY)
         self._ranges = ranges
         self._lowers = [lower for lower, _, _ in ranges]
-        self._bounds = {name: (lower, upper) for lower, upper, name in ranges}
+        self._uppers = [upper for _, upper, _ in ranges]
         self._first = bound_encoder(columns[:1]) if self._strategy != HASH else None
+
+    def in_order(self, names: Iterable[int]) -> list[int]:
+        """Some of the partitions, in the order in which they are read."""
+        return sorted(names, key=self._places.__getitem__)
 
     def find(self, values: Sequence[Any]) -> int | None:
         """The partition for these values of the key; None: there is none."""
@@ -136,7 +149,8 @@ class PartitionMap:
     def _holder(self, values: Sequence[Any]) -> int | None:
         if self._strategy == HASH:
             number = partition_hash(values, self._types)
-            return next((name for modulus, rest, name in self._hashed if number % modulus == rest), None)
+            found = (names.get(number % modulus) for modulus, names in self._hashed.items())
+            return next((name for name in found if name is not None), None)
         assert self._encode is not None, "made for LIST and RANGE"
         key = self._encode(values)
         if self._strategy == LIST:
@@ -146,6 +160,36 @@ class PartitionMap:
             if place >= 0 and key < self._ranges[place][1]:
                 return self._ranges[place][2]
         return self.default
+
+    def holders(self, tests: Sequence[Test], values: Sequence[Any]) -> Iterable[int]:
+        """The partitions that may have rows that pass all tests, as for `may_hold`. It costs by those that it finds."""
+        equal: dict[int, list[Any]] = {}
+        first, behind = 0, len(self._ranges)
+        for test, value in zip(tests, values, strict=True):
+            items = [item for item in (value if test.many and value is not None else [value]) if item is not None]
+            if not items:
+                return ()  # no comparison with NULL is true
+            if test.strategy == EQUAL and len(items) <= len(equal.get(test.column, items)):
+                equal[test.column] = items
+            if test.column == 0 and self._first is not None:
+                spans = [self._span(test.strategy, self._first([item])) for item in each(items)]
+                first, behind = max(first, min(low for low, _ in spans)), min(behind, max(high for _, high in spans))
+        lists = [equal[place] for place in sorted(equal)]
+        if len(lists) == len(self._types) and prod(map(len, lists)) <= max(len(self.names), *map(len, lists)):
+            return {name for key in each(list(product(*lists))) if (name := self._holder(key)) is not None}
+        if self._first is None or all(test.column for test in tests):
+            return self.names
+        spans = [self._span(EQUAL, self._first([item])) for item in each(equal[0])] if 0 in equal else [(first, behind)]
+        found = {name for low, high in spans for _, _, name in self._ranges[max(low, first) : min(high, behind)]}
+        return found if self.default is None else found | {self.default}
+
+    def _span(self, strategy: int, key: bytes) -> tuple[int, int]:
+        """From where to where the ranges lie that may hold a row whose first key column compares so with `key`."""
+        above = key + ABOVE_ALL
+        first = 0 if strategy < EQUAL else bisect_right(self._uppers, above if strategy == GREATER else key)
+        if strategy > EQUAL:
+            return first, len(self._ranges)
+        return first, bisect_left(self._lowers, key if strategy == LESS else above)
 
     def may_hold(self, name: int, tests: Sequence[Test], values: Sequence[Any]) -> bool:
         """Whether a partition may have rows that pass all tests, each against its value (of ANY: a list of them)."""
@@ -165,10 +209,10 @@ class PartitionMap:
 
     def _reaches(self, name: int, strategy: int, key: bytes) -> bool:
         """Whether the partition may hold a row whose first key column compares so with the one in `key`."""
+        bound = self._bounds[name]
         if self._strategy == LIST:
-            return any(_compares(listed, strategy, key) for listed, holder in self._listed.items() if holder == name)
-        lower, upper = self._bounds[name]
-        return (strategy > EQUAL or lower <= key + ABOVE_ALL) and (strategy < EQUAL or key < upper)
+            return any(_compares(listed, strategy, key) for listed in bound.keys)
+        return (strategy > EQUAL or bound.lower <= key + ABOVE_ALL) and (strategy < EQUAL or key < bound.upper)
 
 
 LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5

@@ -279,6 +279,10 @@ class CatalogSnapshot:
         if held is not None and held.id == oid:
             del self._by_name[schema_id, name]
 
+    def unrecorded(self) -> CatalogSnapshot:
+        """This snapshot, for reads on which a plan does not depend."""
+        return self
+
     # ---- relations -------------------------------------------------------------------------------
 
     @property

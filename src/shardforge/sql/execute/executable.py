@@ -82,6 +82,8 @@ class Executable:
         """
         self.plan = plan
         self._fast_paths = fast_paths
+        self.is_outline = False
+        """Whether its partitions have still to be chosen. It then describes the statement, and must not run."""
         compiler = Compiler(None if counters is None else counters.wrap, fast_paths=fast_paths)
         self.compiled: Node = plan.root if like is None else like[1]
         """The nodes that the operators are made from. They decode columns late."""
@@ -130,7 +132,7 @@ class Executable:
 
     def foresight(self) -> Foresight | None:
         """What tells the keys of an INSERT before it runs. None if only running it can tell them."""
-        is_plain = self.plan.failure is None and self.plan.given is None
+        is_plain = self.plan.failure is None and self.plan.given is None and not self.is_outline
         return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
 
     def only_key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:
@@ -258,6 +260,7 @@ class Executable:
 
     def check(self, params: Sequence[Any] | None) -> None:
         """Raise the error that the statement has before it reads any row. `params` is None if they are unknown."""
+        assert not self.is_outline, "a statement gets its partitions when it is admitted"
         if self.plan.failure is not None:
             raise copy(self.plan.failure)  # the plan must not keep the traceback of one run
         if self.plan.given is not None and params is not None:

@@ -64,6 +64,8 @@ class Builder:
         self._acting: dict[int, list[Any]] = {}
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
         """Plans without an order, by their relation's identity: sorts and joins ask for the same part again."""
+        self.relations: list[Relation] = []
+        """All parts of the statement as the rules have left them."""
         self._effort = _EFFORT_MIN
         """So many more parts may be planned before only the plain plan of each is made."""
 
@@ -332,6 +334,7 @@ class Builder:
         """A relation as the binder made it, after the rules."""
         relation = apply_rules(relation, self._scope, self._off)
         self.estimates.note(relation)
+        self.relations.append(relation)
         self._effort += _EFFORT_OF_SCAN * sum(isinstance(node, tree.Scan) for node in walk.nodes(relation))
         return relation
 

@@ -13,19 +13,13 @@ from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expres
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import storable
 from shardforge.sql.bind.inheritance import is_whole, members
-from shardforge.sql.bind.partitions import (
-    attnums_in,
-    partition_map,
-    partitions_in_order,
-    partitions_of,
-    with_partitions,
-)
+from shardforge.sql.bind.partition_maps import Kept, partition_map, partitions_in_order
+from shardforge.sql.bind.partitions import attnums_in, partitions_of
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
-from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.table_changes import (
@@ -49,17 +43,20 @@ def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
 class ChangePlanner:
     """Makes `TableChange`s for one statement; each table that a foreign key's actions may reach is bound once."""
 
-    def __init__(self, catalog: CatalogSnapshot, *, replica: bool = False) -> None:
+    def __init__(
+        self, catalog: CatalogSnapshot, *, replica: bool = False, changed: Mapping[int, Kept] | None = None
+    ) -> None:
+        """`changed` has the partitions that the statement needs of its tables. A foreign key's action gets them all."""
+        self._changed = changed or {}
         self._catalog = catalog
         self._replica = replica
         self._tables: dict[int, TableChange] = {}
         self._unlinked: list[TableChange] = []
-        self._maps: dict[int, PartitionMap] = {}
         self._targets: dict[tuple[ForeignKey, int], Referenced] = {}
 
     def of_statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> TableChange:
         """The change that a statement makes; its expressions are already bound."""
-        table = self._acting(bound.table)
+        table, kept = self._acting(bound.table), self._changed.get(bound.table.id)
         generated: tuple[tuple[int, Expression], ...] = ()
         checks: tuple[tuple[str, Expression], ...] = ()
         if not isinstance(bound, tree.Delete):
@@ -77,22 +74,24 @@ class ChangePlanner:
             defaults={},
             domains=self._domains(table, bound.row),
             within=self._within(table),
-            partitions=self._partitions(table),
+            partitions=self._partitions(table, kept),
             given=_given(bound),
             published_in=self._published_in(table),
         )
-        if not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None):
-            self._check_identity(table, "delete" if isinstance(bound, tree.Delete) else "update")
+        changes_rows = not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None)
+        if changes_rows and publications(self._catalog):
+            self._check_identity(table, kept, "delete" if isinstance(bound, tree.Delete) else "update")
         if not isinstance(bound, tree.Insert) or bound.conflict is not None:
             self._unlinked.append(change)
         self._link()
         return change
 
-    def _check_identity(self, table: Table, action: str) -> None:
+    def _check_identity(self, table: Table, kept: Kept | None, action: str) -> None:
         """Raises: 55000 or 42P10 unless subscribers can follow an action on a table and on its partitions."""
-        for one in with_partitions(self._catalog, table) if publications(self._catalog) else ():
-            if refusal := refusals(self._catalog, one).get(action):
-                raise refusal.error()
+        if refusal := refusals(self._catalog, table).get(action):
+            raise refusal.error()
+        for partition in partitions_in_order(self._catalog, table, kept) if table.partitioning else ():
+            self._check_identity(partition, kept, action)
 
     def _published_in(self, table: Table) -> int | None:
         catalog = self._catalog
@@ -110,8 +109,9 @@ class ChangePlanner:
             change = self._unlinked.pop()
             change.referencing.extend(self._referencing(change.table))
 
-    def _of_table(self, table: Table) -> TableChange:
-        found = self._tables.get(table.id)
+    def _of_table(self, table: Table, kept: Kept | None = None) -> TableChange:
+        is_complete = kept is None or table.partitioning is None
+        found = self._tables.get(table.id) if is_complete else None
         if found is not None:
             return found
         table = self._acting(table)
@@ -123,7 +123,7 @@ class ChangePlanner:
         set_to_default = {
             attnum for key in table.foreign_keys if "d" in (key.on_delete, key.on_update) for attnum in key.columns
         }
-        change = self._tables[table.id] = TableChange(
+        change = TableChange(
             table=table,
             schema=self._schema(table),
             row={attnum: ColumnId(attnum) for attnum, _ in table.layouts[-1]},
@@ -145,10 +145,12 @@ class ChangePlanner:
             },
             domains=self._domains(table, {c.id: ColumnId(c.id) for c in table.columns}),
             within=self._within(table),
-            partitions=self._partitions(table),
+            partitions=self._partitions(table, kept),
             refusals=refusals(self._catalog, table),
             published_in=self._published_in(table),
         )
+        if is_complete:
+            self._tables[table.id] = change
         self._unlinked.append(change)
         return change
 
@@ -169,18 +171,12 @@ class ChangePlanner:
             own = attnums_in(above, below)
             names = {attnum: names[own[attnum]] for attnum in own if own[attnum] in names}
             key = tuple(self._renamed(value, names) for value in self._key(above))
-            found.append(Membership(self._map(above), below.id, key))
+            found.append(Membership(partition_map(self._catalog, above), below.id, key))
             below = above
         return tuple(found)
 
-    def _map(self, table: Table) -> PartitionMap:
-        """Made once, as each of a table's partitions needs it."""
-        if table.id not in self._maps:
-            self._maps[table.id] = partition_map(self._catalog, table)
-        return self._maps[table.id]
-
     def _referenced(self, key: ForeignKey, target: Table) -> Referenced:
-        """Made once, for the same reason."""
+        """Made once, as each of a table's partitions needs it."""
         if (key, target.id) not in self._targets:
             self._targets[key, target.id] = referenced(self._catalog, key, target)
         return self._targets[key, target.id]
@@ -203,15 +199,15 @@ class ChangePlanner:
             for part in table.partitioning.columns
         )
 
-    def _partitions(self, table: Table) -> Partitions | None:
+    def _partitions(self, table: Table, kept: Kept | None) -> Partitions | None:
         if is_whole(table):
             return self._family(table)
         if table.partitioning is None:
             return None
-        parts = partitions_in_order(self._catalog, table)
-        changes: dict[int, TableChange] = {part.id: self._of_table(part) for part in parts}
+        parts = partitions_in_order(self._catalog, table, kept)
+        changes: dict[int, TableChange] = {part.id: self._of_table(part, kept) for part in parts}
         attnums: dict[int, dict[int, int]] = {part.id: attnums_in(table, part) for part in parts}
-        return Partitions(self._map(table), self._key(table), changes, attnums)
+        return Partitions(partition_map(self._catalog, table), self._key(table), changes, attnums)
 
     def _family(self, table: Table) -> Partitions:
         """A table and its descendants, each with its own rows."""

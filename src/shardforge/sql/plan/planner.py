@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind import tree
+from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
@@ -17,6 +18,7 @@ from shardforge.sql.plan.constants import GivenConstants, with_constants
 from shardforge.sql.plan.context import PATHS
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain import explain_lines
+from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
 SWITCHES: Final = frozenset((*PATHS, *(rule.name for rule in RULES if not rule.needed)))
@@ -43,16 +45,28 @@ class Plan:
         return explain_lines(self.root, self.estimates, annotation)
 
 
-def plan(bound: BoundStatement, catalog: CatalogSnapshot, *, replica: bool = False, off: str = "") -> Plan:
+def plan(
+    bound: BoundStatement,
+    catalog: CatalogSnapshot,
+    *,
+    replica: bool = False,
+    off: str = "",
+    changed: Mapping[int, Kept] | None = None,
+    readings: list[Reading] | None = None,
+) -> Plan:
     """The plan of a bound statement; `replica`: for a session whose replication role that is.
 
     `off` names the rules and paths that are not used, with commas between them, or is "all".
+    `changed` has the partitions that the statement needs of the tables that it changes, unless it needs all.
+    Only the plan of an outline may have scans that are still `spread`. `readings` then gets the places of these.
     """
     bound, failure, given = with_constants(bound)
     switched = SWITCHES if off == "all" else frozenset(off.split(","))
-    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica), switched)
+    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), switched)
     root = builder.query(bound) if isinstance(bound, tree.Query) else builder.change(bound)
     builder.estimates.finish()
+    if readings is not None:
+        readings += readings_in(builder.relations)
     if isinstance(bound, tree.Query):
         return Plan("select", bound.outputs, root, builder.estimates, bound, failure, given)
     return Plan(type(bound).__name__.lower(), bound.returning, root, builder.estimates, failure=failure, given=given)

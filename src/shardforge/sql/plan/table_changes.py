@@ -65,7 +65,7 @@ class Partitions:
     map: PartitionMap | InheritanceMap
     key: tuple[Expression, ...]
     changes: dict[int, TableChange]
-    """Of each partition, by its oid."""
+    """Of each partition that the statement may need, by its oid."""
     attnums: dict[int, dict[int, int]]
     """Of each partition's columns, by those of the table."""
 

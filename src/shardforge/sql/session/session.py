@@ -39,6 +39,7 @@ from shardforge.sql.session.introspection import Introspection
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
+from shardforge.sql.session.preparing import partition_plans
 from shardforge.sql.session.preparing.lookup import Request, find
 from shardforge.sql.session.preparing.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
@@ -138,6 +139,12 @@ class Session(TransactionControl):
         columns = dispatch.result_columns(statement.node, self, variables)
         return prepare_unshared(self, statement, declared_types, catalog or self.catalog, columns, variables)
 
+    def with_partitions(
+        self, prepared: Prepared, values: Sequence[Any] | None, catalog: CatalogSnapshot | None = None
+    ) -> Prepared:
+        """Give an outline the plan for the partitions that these values need. Any other statement stays as it is."""
+        return partition_plans.with_partitions(self, prepared, values, catalog)
+
     def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
         """Bind a part of a routine, and note what it depends on. The result is valid while `holds` is true of that."""
         return record(self, bind)
@@ -200,6 +207,11 @@ class Session(TransactionControl):
         """
         if self.status == "E":
             return None
+        if prepared.outline is not None:
+            chosen = partition_plans.known_plan(self, prepared, prepared.arguments(params))
+            if chosen is None:
+                return None
+            prepared = chosen
         executable = prepared.executable
         if executable is None:
             return dispatch.try_run(self, prepared)

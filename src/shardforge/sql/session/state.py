@@ -189,7 +189,7 @@ class SessionState(Process):
         again = self.runner.prepare_again(prepared)
         if again.shape != prepared.shape:
             raise ReshapedError(prepared, again)
-        return again
+        return self.runner.with_partitions(again, prepared.chosen_for) if prepared.is_chosen else again
 
     def _viewer(self) -> Viewer:
         return Viewer(self.access, (self._context or self.context()).eval)

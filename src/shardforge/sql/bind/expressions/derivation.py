@@ -16,11 +16,12 @@ from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
+from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import EXPRESSIONS, branches, references
 from shardforge.sql.catalog.collations import collatable, former_order_of, order_of
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
 from shardforge.sql.catalog.object_names import collation_label
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import outputs
@@ -86,11 +87,13 @@ class Derivation:
         self._row_types: dict[int, _Collation] = {}
         self._older: dict[tuple[ColumnId, str], str] = {}
         """The recorded order for a column and a nondeterministic order, where its index has an older library."""
+        self._spread: list[tree.Scan] = []
+        """The scans whose partitions are not in `_older` yet. Only a nondeterministic comparison pays for these."""
         merged: set[int] = set()
         for node in nodes:
             if type(node) is tree.Scan:
-                for attnum, order in older_orders(node.table):
-                    self._older.update({(one, unrecorded(order)): order for one, own in node.columns if own == attnum})
+                self._note_older(node, node.table)
+                self._spread += [node] if node.spread else []
             if type(node) is tree.Merge:
                 merged.add(node.merged.name)
             elif type(node) is tree.CteScan and node.name in merged:
@@ -99,6 +102,22 @@ class Derivation:
                 self._known.update((column, _OF_CATALOG) for column, _ in node.columns)
             elif type(node) not in _EXPRESSIONS:
                 self._note_columns(node)
+
+    def _note_older(self, scan: tree.Scan, table: Table) -> None:
+        """Note the older orders of a scan's table, or of one of its partitions."""
+        for attnum, order in older_orders(table):
+            attnums = attnums_by_name(scan.table, table) if scan.spread else {attnum: attnum}
+            columns = [one for one, own in scan.columns if attnums.get(own) == attnum]
+            self._older.update({(one, unrecorded(order)): order for one in columns})
+
+    def _note_partitions(self) -> None:
+        while self._spread:
+            scan = self._spread.pop()
+            waiting = list(scan.table.partitions)
+            while waiting:
+                if (partition := self._shared.catalog.table_by_id(waiting.pop())) is not None:
+                    self._note_older(scan, partition)
+                    waiting += partition.partitions
 
     def _note_columns(self, relation: Any) -> None:
         for column, (first, *others) in _made(relation):
@@ -146,6 +165,8 @@ class Derivation:
 
     def _as_indexed(self, order: str, texts: Sequence[Expression]) -> str:
         """The order by the library of an older index, if the texts come from its column."""
+        if self._spread and order and not is_deterministic(order):
+            self._note_partitions()
         if not self._older:
             return order
         waiting = sorted(references(texts))

@@ -32,6 +32,8 @@ class Scan:
     """Whether the table is read as a partition or descendant of the one that is named."""
     passed: frozenset[ColumnId] | None = None
     """The columns that are used above its own conditions, once the planner knows them."""
+    spread: int = 0
+    """Not 0 if it stands for the partitions of its table, which replace it in a plan (`plan/partition_scans.py`)."""
 
 
 @tree_node

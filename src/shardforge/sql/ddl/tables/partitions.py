@@ -120,13 +120,13 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
     if partitioning is None:
         raise QueryError(f'"{parent.name}" is not partitioned', "42P17")
     bound = await bound_of(ddl, parent, name, node)
-    others = [(part.name, part.bound) for part in partitions_of(ddl.catalog, parent) if part.bound]
-    clash = overlapping(partitioning, bound, others)
+    siblings = partitions_of(ddl.catalog, parent)
+    clash = overlapping(partitioning, bound, ((part.name, part.bound) for part in siblings if part.bound))
     if clash is not None and bound.default:
         raise QueryError(f'partition "{name}" conflicts with existing default partition "{clash}"', "42P17")
     if clash is not None:
         raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
-    for part in partitions_of(ddl.catalog, parent):
+    for part in siblings:
         if part.bound is not None and part.bound.default:  # it takes fewer rows from now on
             await lock_whole(ddl, part)
     return bound

@@ -37,9 +37,29 @@ class MayHold:
 
     def answer(self, values: Sequence[Any]) -> bool:
         """The answer for these values of `args`."""
-        pairs = zip(self.tests, values, strict=True)
-        given = [list(value.elements) if test.many and isinstance(value, Array) else value for test, value in pairs]
+        given = [listed(test, value) for test, value in zip(self.tests, values, strict=True)]
         return self.map.may_hold(self.name, self.tests, given)
+
+
+def listed(test: Test, value: Any) -> Any:
+    """The value of a test as a `PartitionMap` takes it."""
+    return list(value.elements) if test.many and isinstance(value, Array) else value
+
+
+def key_terms(
+    scan: tree.Scan, conditions: list[Expression], known: Sequence[Term], level: PartitionMap, attnums: Sequence[int]
+) -> list[tuple[Test, Expression]]:
+    """What the conditions compare a partition key with. `known` are their `column_terms`, `attnums` the key's."""
+    found: list[tuple[Test, Expression]] = []
+    for place, attnum in enumerate(attnums):
+        if not attnum:
+            continue
+        if order := level.sort_keys[place]:
+            about = sort_key_terms(scan, conditions, attnum, order)
+        else:
+            about = [item for item in known if item.place == attnum and item.fits(level.orders[place])]
+        found += [(Test(place, item.strategy, item.many), item.value) for item in about]
+    return found
 
 
 def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnapshot) -> list[Expression] | None:
@@ -49,17 +69,10 @@ def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnap
     known = column_terms(scan, conditions)
     added: list[Any] = []
     for level in scan.within or (ranges_of(catalog, scan.table) if known else ()):
-        places = {attnum: place for place, attnum in enumerate(level.attnums) if attnum}
-        about: list[Term] = []
-        for attnum, place in places.items():
-            if order := level.map.sort_keys[place]:
-                about += sort_key_terms(scan, conditions, attnum, order)
-            else:
-                about += [item for item in known if item.place == attnum and item.fits(level.map.orders[place])]
+        about = key_terms(scan, conditions, known, level.map, level.attnums)
         if not about:
             continue
-        tests = tuple(Test(places[item.place], item.strategy, item.many) for item in about)
-        test = MayHold(level.map, level.name, tests, tuple(item.value for item in about))
+        test = MayHold(level.map, level.name, tuple(one for one, _ in about), tuple(value for _, value in about))
         values = [value.value for value in test.args if isinstance(value, tree.Const)]
         if len(values) < len(test.args):
             added.append(test)

@@ -69,8 +69,9 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     if analyzes and is_unbound:
         raise QueryError("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together", "22023")
     session.check_privileges(inner)
+    inner = session.runner.with_partitions(inner, None if len(params) < len(whole.parameter_types) else values)
     if inner.steps is not None:
-        lines = _explain_steps(inner)
+        lines = _explain_steps(session, inner)
     elif inner.executable is None:
         lines = ["Utility Statement"]
     elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
@@ -118,15 +119,15 @@ def _planned(session: SessionState, prepared: Prepared, params: Sequence[Any]) -
     return prepared, params
 
 
-def _explain_steps(prepared: Prepared) -> list[str]:
+def _explain_steps(session: SessionState, prepared: Prepared) -> list[str]:
     """The plans of the statements that rules make of one."""
     lines: list[str] = []
     for step in prepared.steps or ():
-        found = step.prepared
+        found = session.runner.with_partitions(step.prepared, None)
         if found.executable is not None:
             own = found.executable.explain()
         else:
-            own = _explain_steps(found) if found.steps is not None else ["Utility Statement"]
+            own = _explain_steps(session, found) if found.steps is not None else ["Utility Statement"]
         lines += ["", *own]
     return lines[1:] or ["Query rewrites to nothing"]
 

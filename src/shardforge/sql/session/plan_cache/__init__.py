@@ -6,6 +6,7 @@ The package `preparing` makes what is kept here.
     cache          `PlanCache`: the plans that were used most recently
     templates      the key of a statement without its literals
     dependencies   the definitions and settings that a plan was made for
+    outline        a statement whose partitions are chosen when it runs
     tables_used    the tables that a statement must lock
     route          what a plan keeps in order to run at the leader of a shard
     confinement    whether one value of the shard key confines a query

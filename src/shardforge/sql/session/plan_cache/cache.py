@@ -7,6 +7,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from shardforge.scheduler.waiting import Signal
 from shardforge.sql.catalog.snapshot import StoredRelation
+from shardforge.sql.session.plan_cache.outline import PartitionPlan
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import Form
 from shardforge.sql.session.plan_cache.tenants.models import Models
@@ -18,6 +19,8 @@ SHARED_TEXT_MAX: Final = 1 << 20
 """The plan of a longer statement is not looked for, and not kept: to hash 50 MB takes 25 ms."""
 COMMAND_TEXT_MAX: Final = 200
 COMMANDS_MAX: Final = 200
+PARTITION_PLANS_FACTOR: Final = 4
+"""For each statement that the cache may keep, it keeps this many plans of chosen partitions."""
 _EVICTIONS_NOTED: Final = 10_000
 
 
@@ -58,6 +61,8 @@ class PlanCache:
         """By their texts."""
         self.forms: Recent[Form] = Recent(size_max)
         """By their templates."""
+        self.partitions: Recent[PartitionPlan] = Recent(PARTITION_PLANS_FACTOR * size_max)
+        """By their outlines and partitions. They are apart, so that one table's partitions push no other plan out."""
         self.commands: Recent[Prepared] = Recent(min(size_max, COMMANDS_MAX))
         """BEGIN, SET and their like. They are apart, so that ever new values and names push no plan out."""
         self.models = Models(size_max)

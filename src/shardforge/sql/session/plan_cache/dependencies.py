@@ -43,6 +43,13 @@ class Dependencies:
         self.checked: int = catalog.version
         """The version of the last snapshot in which they held."""
 
+    def include(self, other: Dependencies) -> None:
+        """Depend also on what another plan has read. That one holds in the same snapshot."""
+        self.entries.update(other.entries)
+        self.listed.update(other.listed)
+        self.names.update(other.names)
+        self.complete = self.complete and other.complete
+
     def broken_by(self, catalog: CatalogSnapshot) -> str:
         """DEFINITION or STATISTICS if the plan does not suit this snapshot, and else an empty text."""
         if catalog.definitions_version != self._definitions and not self._has_same_definitions(catalog):

@@ -15,6 +15,7 @@ from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
+from shardforge.sql.session.plan_cache.outline import Outline, PartitionPlan
 from shardforge.sql.session.plan_cache.route import Route
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.types.values import Array
@@ -69,10 +70,23 @@ class Prepared:
     gathered: Lifted | None = None
     """Where its plan takes lists of parameters as arrays: which of its own parameters make those of the plan."""
     known_route: Route | None = None
+    outline: Outline | None = None
+    """Set while its partitions have still to be chosen. Its own executable must not run then."""
+    is_chosen: bool = False
+    """Whether its plan has only the partitions for the values `chosen_for`, or for any values if these are None."""
+    chosen_for: Sequence[Any] | None = None
+
+    def with_plan(self, plan: PartitionPlan, values: Sequence[Any] | None) -> Prepared:
+        """One execution of an outline, with the plan for its values."""
+        made = self.for_statement(self.statement, self.constants)
+        made.parameter_types, made.gathered, made.origin = self.parameter_types, self.gathered, self.origin
+        made.executable, made.dependencies, made.locks, made.known_route = plan
+        made.outline, made.is_chosen, made.chosen_for = None, True, values
+        return made
 
     def route(self) -> Route:
         """What its plan keeps about running at leaders."""
-        planned = self.origin or self
+        planned = self if self.is_chosen else self.origin or self
         if planned.known_route is None:
             assert self.executable is not None, "only a plan is routed"
             planned.known_route = Route(self.executable, self.dependencies.scope)
@@ -116,6 +130,7 @@ class Prepared:
             None,
             self.reads,
             self.part,
+            outline=self.outline,
         )
 
     def take_miss(self, inner: Prepared) -> None:

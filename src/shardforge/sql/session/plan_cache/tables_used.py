@@ -7,12 +7,13 @@ Source: PostgreSQL 15, table 13.2 of the manual; src/backend/utils/adt/ri_trigge
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.inheritance import is_whole, members
+from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked
@@ -28,10 +29,12 @@ class TableUse(NamedTuple):
     name: str
 
 
-def tables_used(parts: Sequence[object], catalog: CatalogSnapshot, needs: Sequence[Need]) -> tuple[TableUse, ...]:
+def tables_used(
+    parts: Sequence[object], catalog: CatalogSnapshot, needs: Sequence[Need], changed: Mapping[int, Kept]
+) -> tuple[TableUse, ...]:
     """Every table that running the statement may touch, each with its strongest mode, in order of oid.
 
-    `parts` are all nodes of the bound statement.
+    `parts` are all nodes of the bound statement. `changed` has the partitions that it needs, unless it needs all.
     """
     found: dict[int, TableUse] = {}
 
@@ -49,7 +52,7 @@ def tables_used(parts: Sequence[object], catalog: CatalogSnapshot, needs: Sequen
             for _, table in part.keys:
                 use(table, TableLockMode.ROW_SHARE)
         elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
-            for table in _related(part.table, catalog):
+            for table in _related(part.table, catalog, changed.get(part.table.id)):
                 use(table, TableLockMode.ROW_EXCLUSIVE)
     for need in needs:  # only the rights still name a view whose query has taken its place
         if need.kind == "r" and isinstance(view := catalog.relation_by_id(need.oid), View):
@@ -67,20 +70,25 @@ def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
     )
 
 
-def _related(table: Table, catalog: CatalogSnapshot) -> list[Table]:
+def _related(table: Table, catalog: CatalogSnapshot, kept: Kept | None) -> list[Table]:
     """The table, its partitions, those that reference it however far away, and those that any of these references.
 
     Where the descendants of a table are changed with it, it is a `whole_table`.
+    The statement itself reaches only the `kept` partitions. The action of a foreign key may reach any.
     """
-    waiting = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
-    seen: dict[int, Table] = {found.id: found for found in waiting}
-    while waiting:
-        current = waiting.pop()
-        for oid in (*current.referenced_by, *current.partitions):
-            other = catalog.table_by_id(oid)
-            if other is not None and oid not in seen:
-                seen[oid] = other
-                waiting.append(other)
+    named = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
+    seen: dict[int, Table] = {found.id: found for found in named}
+    if kept is not None:
+        below = filter(None, [catalog.table_by_id(oid) for oids in kept.values() for oid in oids])
+        seen.update((partition.id, partition) for partition in below)
+    reached = [oid for one in seen.values() for oid in (*one.referenced_by, *(one.partitions if kept is None else ()))]
+    followed = set(seen) if kept is None else set()
+    while reached:
+        other = catalog.table_by_id(reached.pop())
+        if other is not None and other.id not in followed:
+            followed.add(other.id)
+            seen.setdefault(other.id, other)
+            reached += [*other.referenced_by, *other.partitions]
     for current in list(seen.values()):
         for key in current.foreign_keys:
             target = catalog.table_by_id(key.target)

@@ -26,6 +26,7 @@ from shardforge.sql.parse import Node, Statement, Value, kinds, literals, parse
 from shardforge.sql.parse.constants import INT4, INT8, LITERALS_MAX, NUMERIC, STRING, filled
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.plan.constants import constant_calls
+from shardforge.sql.plan.partition_scans import deciding_literals
 from shardforge.sql.plan.paths.indexed import needed_literals
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import LIMIT_MIN, Conversion, Form, TemplatePlan
@@ -163,7 +164,7 @@ class Parameterization:
                 bound = bind_statement(node, environment)
             except DatabaseError:
                 return None
-            wrong = (environment.kept_literals or set()) | needed_literals(bound)
+            wrong = (environment.kept_literals or set()) | needed_literals(bound) | deciding_literals(bound)
             if wrong:
                 kept |= wrong
                 continue

@@ -65,6 +65,10 @@ class RecordingCatalog(CatalogSnapshot):
             setattr(self, name, recording)
         self._parts = None  # they are derived from the maps, and would hide that they are read
 
+    def unrecorded(self) -> CatalogSnapshot:
+        """The snapshot itself."""
+        return self._snapshot
+
     def relation(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> Relation | None:
         """Find a relation, and note its name: a temporary relation could later hide what is found."""
         self.dependencies.names.add(name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -11,14 +12,18 @@ from shardforge.scheduler.yielding import LaterFree, free_tree_later
 from shardforge.sql.bind import BindEnvironment, bind_statement, walk
 from shardforge.sql.bind.dml.view_columns import Ruled
 from shardforge.sql.bind.environment import Variables
+from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.bind.typenames import type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import Executable
+from shardforge.sql.execute.partition_choice import PartitionChoice, changes_of_partitioned
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
+from shardforge.sql.plan.partition_scans import Reading, numbered, spread_scans, with_partitions_read
+from shardforge.sql.session.plan_cache.outline import Outline
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
 from shardforge.sql.session.preparing import rules
@@ -137,14 +142,30 @@ def planned(
 ) -> Prepared:
     """Plan and compile a bound statement."""
     catalog = _recording(environment)
-    plan_ = plan(bound, catalog, replica=settings.replica, off=settings.planner_off)
+    needs, parts = environment.needs.listed(), list(walk.nodes(bound))
+    changed: dict[int, Kept] = {change.table.id: {} for change in changes_of_partitioned(parts)}
+    make = partial(plan, catalog=catalog, replica=settings.replica, off=settings.planner_off)
+    outline = None
+    if changed or spread_scans(parts):
+        readings: list[Reading] = []
+        bound = numbered(bound)
+        plan_ = make(bound, changed=changed, readings=readings)
+        choice = PartitionChoice(bound, readings)
+        if choice.may_exclude:
+            outline = Outline(bound, choice)
+        else:
+            bound, changed = with_partitions_read(bound, catalog, None), {}
+            parts = list(walk.nodes(bound))
+    if outline is None:
+        plan_ = make(bound)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
-    executable = Executable(plan_, packed=environment.variables is None, fast_paths=settings.fast_paths)
+    fast_paths = settings.fast_paths and outline is None
+    executable = Executable(plan_, packed=environment.variables is None, fast_paths=fast_paths)
+    executable.is_outline = outline is not None
     later_free = None
-    if len(statement.text) > LONG_TEXT:
+    if len(statement.text) > LONG_TEXT and outline is None:
         free_tree_later([bound, plan_])
         later_free = LaterFree(executable)
-    needs, parts = environment.needs.listed(), list(walk.nodes(bound))
     return Prepared(
         statement,
         kind_of(statement.node),
@@ -153,12 +174,13 @@ def planned(
         executable,
         catalog.dependencies,
         declared_types,
-        locks=tables_used(parts, catalog, needs),
+        locks=tables_used(parts, catalog, needs, changed),
         variables=environment.variables,
         needs=needs,
         parameter_domains=environment.parameter_domains,
         later_free=later_free,
         reads=reads_rows(bound, parts),
+        outline=outline,
     )
 
 

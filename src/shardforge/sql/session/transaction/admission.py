@@ -83,6 +83,7 @@ async def admit(
         prepared = await made_ready(session, prepared, transaction, params)
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
+        prepared = session.runner.with_partitions(prepared, params)  # a table of that time may have been partitioned
     return prepared
 
 
@@ -94,7 +95,7 @@ async def made_ready(
     If its `params` are given, an UPDATE of one row in a cluster may lock that row in place of taking a snapshot.
     """
     catalog = session.instance.catalog
-    prepared = await locked(session, prepared)
+    prepared = await locked(session, prepared, params)
     if transaction.as_of:
         as_of.check_tables(catalog, prepared, await transaction.past_timestamp())
     elif not transaction.snapshot and session.stale is None and _needs_snapshot(prepared, transaction):
@@ -104,7 +105,7 @@ async def made_ready(
         while True:
             snapshot = await transaction.read_timestamp()
             if not session.is_current(prepared):
-                prepared = await locked(session, prepared)
+                prepared = await locked(session, prepared, params)
             if catalog.changed <= snapshot or allocations == ALLOCATIONS_MAX:
                 break
             transaction.drop_snapshot()

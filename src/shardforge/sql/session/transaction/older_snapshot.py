@@ -51,4 +51,5 @@ def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> P
     if not changes:
         return prepared
     without = catalog.with_changes(changes)
-    return session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
+    again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
+    return session.runner.with_partitions(again, prepared.chosen_for, without)

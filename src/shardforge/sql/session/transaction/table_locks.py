@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.parse import Statement
@@ -36,9 +37,11 @@ async def prepare_locked(
             return prepared
 
 
-async def locked(session: SessionState, prepared: Prepared) -> Prepared:
-    """Lock what the statement uses against DDL; prepared again when a DDL came first."""
+async def locked(session: SessionState, prepared: Prepared, params: Sequence[Any] | None) -> Prepared:
+    """Lock what the statement uses with these values against DDL; prepared again when a DDL came first."""
     while True:
+        if prepared.outline is not None:
+            prepared = session.runner.with_partitions(prepared, params)
         await _lock_tables(session, prepared)
         if not prepared.has_plan or session.is_current(prepared):
             return prepared

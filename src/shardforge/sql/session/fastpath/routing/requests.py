@@ -19,7 +19,8 @@ def request_for(
     session: SessionState, prepared: Prepared, backoff: Backoff, params: Sequence[Any], times: EvalContext
 ) -> bytes | None:
     """A `RunPlan`. None: the statement cannot travel. Only a whole, shared one can be made again from its text."""
-    signature = prepared.route().signature() if prepared.part == "" and len(prepared.text) <= TEXT_MAX else None
+    travels = prepared.part == "" and not prepared.is_chosen and len(prepared.text) <= TEXT_MAX
+    signature = prepared.route().signature() if travels else None
     values = None if signature is None else signature.encode(params)
     if signature is None or values is None:
         return None

@@ -1,0 +1,58 @@
+"""The map of each partitioned table, made once and shared by all plans.
+
+Invariant: a commit that changes the bounds below a table also changes that table's `partitions` or `partitioning`. So a
+plan that has read the table's descriptor need not depend on the partitions that it does not use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.partitioning import PartitionMap
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+
+MAPS_MAX: Final = 4096
+"""The oldest map goes when a database has more. So those of dropped tables go too."""
+
+Kept: TypeAlias = Mapping[int, frozenset[int]]
+"""Some partitions of a tree: for each partitioned table on the way to them, those right below it."""
+
+
+class _Known(NamedTuple):
+    table: Table
+    overlay: int
+    """The version of the uncommitted snapshot that it was made of, in which the invariant may not hold yet; or 0."""
+    map: PartitionMap
+
+    def is_of(self, table: Table, overlay: int) -> bool:
+        """Whether it was made of the same definition. Equal lists of partitions may come with other bounds."""
+        known = self.table
+        is_same = known.partitions is table.partitions and known.partitioning is table.partitioning
+        return is_same and (known.version, self.overlay) == (table.version, overlay)
+
+
+def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
+    """The map from the rows of a partitioned table to the oids of its partitions."""
+    assert table.partitioning is not None, "asked of partitioned tables"
+    snapshot = catalog.unrecorded()
+    overlay = snapshot.version if snapshot.changes else 0
+    maps: dict[tuple[int, bool], _Known] = snapshot.derived.setdefault(PartitionMap, {})
+    key = table.id, bool(overlay)
+    known = maps.get(key)
+    if known is not None and known.is_of(table, overlay):
+        return known.map
+    parts = filter(None, map(snapshot.table_by_id, table.partitions))
+    made = PartitionMap(table.partitioning, [(part.id, part.bound) for part in parts if part.bound is not None])
+    if known is None and len(maps) >= MAPS_MAX:
+        del maps[next(iter(maps))]
+    maps[key] = _Known(table, overlay, made)
+    return made
+
+
+def partitions_in_order(catalog: CatalogSnapshot, table: Table, kept: Kept | None = None) -> list[Table]:
+    """All or the `kept` partitions of a table, in the order of their bounds. Rows are read in this order."""
+    known = partition_map(catalog, table)
+    oids = known.names if kept is None else known.in_order(kept.get(table.id, ()))
+    return list(filter(None, map(catalog.table_by_id, oids)))

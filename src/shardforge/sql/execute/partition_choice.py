@@ -1,0 +1,245 @@
+"""Which partitions a statement needs, by the values with which it is about to run.
+
+A scan needs those that may have rows for its conditions. An INSERT needs those that its rows belong to. An UPDATE or
+DELETE needs those that it reads, and those that rows may move to.
+Invariant: what is not known before the statement runs excludes nothing. So a choice is never too small.
+Source: PostgreSQL 15, src/backend/partitioning/partprune.c (initial pruning).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.partition_maps import Kept, partition_map
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
+from shardforge.sql.catalog.partitioning import PartitionMap, Test
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.execute.dml.triggers import UPDATE, has_before
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.fastpath.parameters import Parameters
+from shardforge.sql.execute.rows import may_wait
+from shardforge.sql.plan.counterpart import Counterpart
+from shardforge.sql.plan.logical import substitute
+from shardforge.sql.plan.partition_scans import Chosen, Reading, spread_scans
+from shardforge.sql.plan.paths.partitions import key_terms, listed
+from shardforge.sql.plan.paths.terms import column_terms
+from shardforge.sql.types import oids
+
+_UNKNOWN: Final = object()
+_OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.ListedRows, tree.RowFact, tree.DomainCast)
+"""Expressions that need a row, or that may run a query."""
+_TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
+
+Names: TypeAlias = tuple[str, ...]
+"""The columns of a partition key. A tree's levels number their columns differently. An expression has no name."""
+Found: TypeAlias = dict[int, set[int]]
+Select: TypeAlias = Callable[[PartitionMap, Names], Iterable[int]]
+
+
+class _Value:
+    """An expression whose value may be known before the statement runs."""
+
+    def __init__(self, expression: Expression, *, is_steady: bool) -> None:
+        """`is_steady`: nothing changes the session's settings while the statement runs."""
+        parts = list(walk.nodes(expression))
+        is_early = not may_wait(expression) and all(_is_early(part, is_steady=is_steady) for part in parts)
+        self._function = compile_expression(expression, {}) if is_early else None
+        self._has_parameters = any(type(part) is tree.Param for part in parts)
+
+    def of(self, given: Parameters, *, has_parameters: bool) -> Any:
+        """The value, or _UNKNOWN."""
+        if self._function is None or (self._has_parameters and not has_parameters):
+            return _UNKNOWN
+        try:
+            return self._function((), given)
+        except DatabaseError:  # the statement raises it, if it gets so far
+            return _UNKNOWN
+
+
+def _is_early(part: object, *, is_steady: bool) -> bool:
+    if isinstance(part, tree.Call) and part.volatile != "i":
+        return is_steady and not part.retset and (part.type in _TIMES or part.name == "current_setting")
+    if isinstance(part, (tree.IoCast, Counterpart)):
+        return is_steady
+    return not isinstance(part, _OF_A_RUN)
+
+
+_Values: TypeAlias = Callable[[_Value], Any]
+"""The values of one execution."""
+
+
+class _Conditions:
+    """Selects partitions by the conditions of a scan."""
+
+    def __init__(self, reading: Reading, make: Callable[[Expression], _Value]) -> None:
+        self.number = reading.scan.spread
+        self._reading = reading
+        self._make = make
+        self._terms = column_terms(*reading)
+        self.may_exclude = bool(reading.conditions)
+        self._attnums = _attnums(reading.scan.table)
+        self._tests: dict[object, list[tuple[Test, _Value]]] = {}
+
+    def select(self, values: _Values, known: PartitionMap, names: Names) -> Iterable[int]:
+        """The partitions of one level that may have rows for them."""
+        found = [(test, value) for test, own in self._of(known, names) if (value := values(own)) is not _UNKNOWN]
+        return known.holders([test for test, _ in found], [listed(test, value) for test, value in found])
+
+    def _of(self, known: PartitionMap, names: Names) -> list[tuple[Test, _Value]]:
+        key = names, *known.orders, *known.sort_keys
+        tests = self._tests.get(key)
+        if tests is None:
+            attnums = [self._attnums.get(name, 0) for name in names]
+            terms = key_terms(*self._reading, self._terms, known, attnums)
+            tests = self._tests[key] = [(test, self._make(value)) for test, value in terms]
+        return tests
+
+
+class _NewRow:
+    """Selects the partition of a row that is inserted, or that an UPDATE makes."""
+
+    def __init__(self, columns: Mapping[str, Expression], make: Callable[[Expression], _Value]) -> None:
+        self.columns = columns
+        self._make = make
+        self._values: dict[str, _Value] = {}
+
+    def select(self, values: _Values, known: PartitionMap, names: Names) -> Iterable[int]:
+        """The row's partition at one level; none if the statement will fail, and all if the key is not known."""
+        key = []
+        for name in names:
+            if name not in self._values and name in self.columns:
+                self._values[name] = self._make(self.columns[name])
+            if name not in self._values or (value := values(self._values[name])) is _UNKNOWN:
+                return known.names
+            key.append(value)
+        try:
+            found = known.find(key)
+        except DatabaseError:  # the statement raises it, if it gets so far
+            return known.names
+        return () if found is None else (found,)
+
+
+def _all(known: PartitionMap, names: Names) -> Iterable[int]:
+    return known.names
+
+
+def changes_of_partitioned(parts: Iterable[object]) -> list[tree.Insert | tree.Update | tree.Delete]:
+    """The changes of partitioned tables among the nodes of a statement."""
+    changes = (part for part in parts if isinstance(part, (tree.Insert, tree.Update, tree.Delete)))
+    return [change for change in changes if change.table.partitioning is not None]
+
+
+class PartitionChoice:
+    """Chooses the partitions for the executions of one statement. It knows no partition itself."""
+
+    def __init__(self, bound: tree.BoundStatement, readings: Sequence[Reading]) -> None:
+        """`bound` has numbered scans, and `readings` are the places at which its plan reads them."""
+        parts = list(walk.nodes(bound))
+        make = partial(_Value, is_steady=not any(map(_may_change_settings, parts)))
+        self._scanned = {scan.spread: scan.table for scan in spread_scans(parts)}
+        self._conditions = [_Conditions(reading, make) for reading in readings]
+        self._changes = [
+            (change, [_NewRow(columns, make) for columns in _new_rows(change)])
+            for change in changes_of_partitioned(parts)
+        ]
+        self.may_exclude = any(one.may_exclude for one in self._conditions) or any(
+            row.columns for _, rows in self._changes for row in rows
+        )
+        """False if every execution needs all partitions."""
+
+    def choose(self, catalog: CatalogSnapshot, given: Parameters, *, has_parameters: bool) -> Chosen:
+        """The partitions of one execution. Without `has_parameters`, they suit any values of the parameters."""
+        values = partial(_Value.of, given=given, has_parameters=has_parameters)
+        read: dict[int, Found] = {}
+        for conditions in self._conditions:
+            number = conditions.number
+            _descend(catalog, self._scanned[number], partial(conditions.select, values), read.setdefault(number, {}))
+        for number in self._scanned.keys() - read.keys():  # a rule has dropped the scan, and may not do so again
+            _descend(catalog, self._scanned[number], _all, read.setdefault(number, {}))
+        changed: dict[int, Found] = {}
+        for change, rows in self._changes:
+            table = change.table
+            found = changed.setdefault(table.id, {})
+            if not isinstance(change, tree.Insert):
+                for number, scanned in self._scanned.items():
+                    for oid, below in read[number].items() if scanned.id == table.id else ():
+                        found.setdefault(oid, set()).update(below)
+            if isinstance(change, tree.Update):
+                _add_moves(catalog, table, rows[0], values, found)
+            else:
+                for row in each(rows):
+                    _descend(catalog, table, partial(row.select, values), found)
+        return Chosen(_frozen(read), _frozen(changed))
+
+
+def _descend(catalog: CatalogSnapshot, table: Table, select: Select, found: Found) -> None:
+    """Add the partitions that are selected at each level below a table."""
+    selected = select(partition_map(catalog, table), _key_names(table))
+    found.setdefault(table.id, set()).update(selected)
+    for oid in selected:
+        partition = catalog.table_by_id(oid)
+        if partition is not None and partition.partitioning is not None:
+            _descend(catalog, partition, select, found)
+
+
+def _add_moves(catalog: CatalogSnapshot, table: Table, row: _NewRow, values: _Values, found: Found) -> None:
+    """Add the partitions to which an UPDATE may move the rows of those that are `found`."""
+    below = [oid for oids_below in found.values() for oid in oids_below]
+    tables = [table, *filter(None, map(catalog.table_by_id, below))]
+    if any(one.triggers and (has_before(one, UPDATE) or any(t.enabled == "R" for t in one.triggers)) for one in tables):
+        _descend(catalog, table, _all, found)
+    elif any(not name or name in row.columns for one in tables if one.partitioning for name in _key_names(one)):
+        _descend(catalog, table, partial(row.select, values), found)
+
+
+def _key_names(table: Table) -> Names:
+    assert table.partitioning is not None, "asked of partitioned tables"
+    names = {column.id: column.name for column in table.columns}
+    return tuple([names[part.column_id] if part.expression is None else "" for part in table.partitioning.columns])
+
+
+def _attnums(table: Table) -> dict[str, int]:
+    return {column.name: column.id for column in table.columns if not column.dropped}
+
+
+def _frozen(found: Mapping[int, Found]) -> dict[int, Kept]:
+    return {key: {oid: frozenset(below) for oid, below in levels.items()} for key, levels in found.items()}
+
+
+def _may_change_settings(part: object) -> bool:
+    if isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
+        return bool(part.table.triggers)
+    return isinstance(part, tree.Call) and (part.name == "set_config" or part.proc >= FIRST_USER_OID)
+
+
+def _new_rows(change: tree.Insert | tree.Update | tree.Delete) -> list[dict[str, Expression]]:
+    """The expressions that a change gives to the columns of its new rows, by the names of these columns."""
+    if isinstance(change, tree.Delete):
+        return []
+    names = {attnum: name for name, attnum in _attnums(change.table).items()}
+    if isinstance(change, tree.Update):
+        return [{names[attnum]: value for attnum, value in change.assignments if attnum in names}]
+    defaults = {names[attnum]: value for attnum, value in change.defaults if attnum not in change.targets}
+    targets = list(zip(change.targets, change.source_columns, strict=False))
+    return [
+        defaults | {names[attnum]: row[column] for attnum, column in targets if column in row}
+        for row in each(_rows_of(change.source))
+    ]
+
+
+def _rows_of(source: object) -> list[dict[ColumnId, Expression]]:
+    """Expressions for some columns of a relation. Each of its rows has the values of one of these dictionaries."""
+    match source:
+        case tree.Values(columns=columns, rows=rows):
+            return [dict(zip(columns, row, strict=True)) for row in each(rows)]
+        case tree.Project(input=inner, outputs=outputs):
+            return [{column: substitute(value, row) for column, value in outputs} for row in each(_rows_of(inner))]
+        case tree.Filter(input=inner) | tree.With(body=inner):
+            return _rows_of(inner)
+    return [{}]
