@@ -54,9 +54,9 @@ from shardforge.shard.calls.messages import (
     Versions,
     VersionsIn,
 )
+from shardforge.shard.calls.sieve import Sieve
 from shardforge.shard.copies.pending_keys import running
 from shardforge.shard.leader.leader import Leader, lost_locks
-from shardforge.shard.leader.sieve import Sieve
 from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid, too_old
 from shardforge.shard.state.command import KeyValue, intent_at
 from shardforge.storage import mvcc
