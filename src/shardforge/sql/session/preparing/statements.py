@@ -155,8 +155,8 @@ def planned(
             outline = Outline(bound, choice)
         else:
             bound, changed = with_partitions_read(bound, catalog, None), {}
-            parts = list(walk.nodes(bound))
-    if outline is None:
+            plan_, parts = make(bound), list(walk.nodes(bound))
+    else:
         plan_ = make(bound)
     types = tuple(TEXT if t in (None, *UNKNOWN_TYPES) else t for t in environment.parameter_types)
     fast_paths = settings.fast_paths and outline is None

@@ -54,6 +54,8 @@ def offer(
     names, executable = _names_for_all(session), prepared.executable
     if names is None or executable is None or executable.plan.failure is not None or len(text) > TEXT_MAX:
         return
+    if prepared.outline is not None:
+        return  # its plans are made from its bound tree, which a copy would not have
     if prepared.dependencies.scope != names.scope or not session.is_fresh(prepared):
         return  # the policies below must be those that it was bound with
     family, models = _family(key, names, session.settings.binding), session.instance.plans.models
