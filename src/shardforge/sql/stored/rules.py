@@ -105,7 +105,8 @@ def _value(catalog: CatalogSnapshot, value: Node | None, relation: Table | View,
     if value is not None and "SetToDefault" not in value:
         return typed(catalog, value, column)
     if column.identity and column.default is None:
-        sequence = catalog.parts.owned_sequences[relation.id, column.id]
+        sequence = catalog.identity_sequence(relation.id, column.id)
+        assert sequence is not None, "an identity column has a sequence"
         return typed(catalog, {"NextValueExpr": {"seqid": int(sequence.id)}}, column)
     text = column_default(column, catalog)
     return typed(catalog, _NULL if text is None or column.generated is not None else parse_expression(text), column)

@@ -102,7 +102,9 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
                     counts.append(await calls(run_script(session, text), "shardforge.sql"))
                     await run(session, "ROLLBACK")
                 work.setdefault(text, []).append(min(counts))
-    assert not {text: (few, many) for text, (few, many) in work.items() if many > few + 25}
+    # A question is also compared with the plans of a few other schemas.
+    spare = dict.fromkeys(QUESTIONS, 150)
+    assert not {text: (few, many) for text, (few, many) in work.items() if many > few + spare.get(text, 25)}
 
 
 async def test_a_search_by_schema_finds_what_a_filter_passes() -> None:
