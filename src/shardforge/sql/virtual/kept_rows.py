@@ -19,7 +19,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import each, unbroken, yield_point
 from shardforge.sql.catalog.relations import Rows, VirtualContext, VirtualSettings, Wanted
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.stored.shown import Reader
@@ -30,7 +30,7 @@ Row: TypeAlias = tuple[Any, ...]
 LISTINGS_MAX: Final = 3
 """The snapshots for which a section keeps a listing. Sessions with uncommitted DDL each have their own."""
 ROWS_MAX: Final = 60_000
-"""The rows of relations that a database keeps. They take about 30 MB."""
+"""The rows of relations that a database keeps."""
 _GROUP_ROWS: Final = 3
 """A group itself takes as much memory as this number of rows."""
 SCANNED_MAX: Final = 32
@@ -145,17 +145,22 @@ class _Groups:
         return group
 
     def of(self, section: Section, ctx: VirtualContext, relation: StoredRelation) -> _Group:
-        key, groups = (section, relation.id), self._of_relations
-        group = groups.get(key)
+        key = section, relation.id
+        group = self._of_relations.get(key)
         if group is None or group.relation is not relation or not group.serves(ctx.snapshot):
             group = _Group(section, ctx, relation)
+        unbroken(self._keep, key, group)
+        return group
+
+    def _keep(self, key: tuple[Section, int], group: _Group) -> None:
+        """Make a group the latest, and give up the oldest. Nobody else may run meanwhile, or the count would drift."""
+        groups = self._of_relations
         if (known := groups.pop(key, None)) is not None:  # another session may have stored one meanwhile
             self._rows -= len(known.rows) + _GROUP_ROWS
         groups[key] = group
         self._rows += len(group.rows) + _GROUP_ROWS
         while self._rows > ROWS_MAX:
             self._rows -= len(groups.popitem(last=False)[1].rows) + _GROUP_ROWS
-        return group
 
 
 _READS: Final = -2

@@ -89,7 +89,8 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
                 counts = []
                 for number in numbers[-3:]:  # nobody has asked about these schemas yet
                     await run(session, f"SET search_path = s{number}")
-                    counts.append(await calls(run(session, text.format(s=f"s{number}")), "shardforge.sql"))
+                    own = text.format(s=f"s{number}").replace(" FROM", f" AS c{number} FROM", 1)  # it shares no plan
+                    counts.append(await calls(run(session, own), "shardforge.sql"))
                 work.setdefault(text, []).append(min(counts))
             await run(session, "SET search_path = s0")
             committed = "CREATE TABLE c (id serial PRIMARY KEY REFERENCES a); DROP TABLE c"
@@ -102,9 +103,7 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
                     counts.append(await calls(run_script(session, text), "shardforge.sql"))
                     await run(session, "ROLLBACK")
                 work.setdefault(text, []).append(min(counts))
-    # A question is also compared with the plans of a few other schemas.
-    spare = dict.fromkeys(QUESTIONS, 150)
-    assert not {text: (few, many) for text, (few, many) in work.items() if many > few + spare.get(text, 25)}
+    assert not {text: (few, many) for text, (few, many) in work.items() if many > few + 25}
 
 
 async def test_a_search_by_schema_finds_what_a_filter_passes() -> None:
