@@ -15,6 +15,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bind import tree
 from shardforge.sql.plan.rebinding import NotRebindableError, Rebinder
 from shardforge.sql.session.plan_cache.cache import PlanCache
+from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tenants import matching, models, shapes
 from shardforge.sql.session.preparing import tenant_plans
 from shardforge.sql.session.session import Session
@@ -25,6 +26,9 @@ COMMON = """
 CREATE TABLE public.kind (id int PRIMARY KEY, name text); INSERT INTO public.kind VALUES (1, 'one'), (2, 'two');
 CREATE TABLE public.log (id serial PRIMARY KEY, what text);
 GRANT ALL ON public.kind, public.log, public.log_id_seq TO PUBLIC;
+CREATE TABLE public.pool (who name, n int); INSERT INTO public.pool SELECT 'r' || n, n FROM generate_series(0, 4) n;
+ALTER TABLE public.pool ENABLE ROW LEVEL SECURITY; CREATE POLICY mine ON public.pool USING (who = current_user);
+GRANT ALL ON public.pool TO PUBLIC;
 CREATE FUNCTION public.note() RETURNS trigger LANGUAGE plpgsql AS
   $$BEGIN INSERT INTO public.log (what) VALUES (TG_TABLE_SCHEMA || TG_ARGV[0]); RETURN NULL; END$$
 """
@@ -98,6 +102,7 @@ OWN = [
     "SELECT nextval('t0.author_id_seq')",
     "SELECT pg_get_serial_sequence('author', 'id'), has_table_privilege('author'::regclass, 'select')",
     "SELECT * FROM public.first_names ORDER BY 1",
+    "SELECT n, current_user, current_schema, to_regclass('author')::oid FROM pool ORDER BY n",
 ]
 TENANTS = 5
 
@@ -190,6 +195,39 @@ async def test_more_tenants_need_no_more_plans(qualified):
                 if counters.plan_cache_copies_total == before:
                     planned.append((n, statement))
         assert planned == [(0, statement) for statement in SHARED]
+
+
+async def test_a_copy_has_the_locks_rights_and_digest_of_a_fresh_plan():
+    """A leader may have planned what the sender has copied, and runs it only if the digests are equal."""
+
+    def traits(prepared: Prepared) -> object:
+        signature = prepared.route().signature()
+        return prepared.locks, prepared.needs, prepared.columns, signature and signature.number
+
+    async with running_node() as node:
+        session, found = session_of(node), []
+        await add_tenants(session, 2)
+        before = session.instance.telemetry.plan_cache_copies_total
+        for tenants in ("t0", "t1"), ("t1",):
+            session.instance.plans = PlanCache(100, 100)
+            for tenant in tenants:
+                await run_script(session, f"SET search_path = {tenant}, public")
+                prepared = [session.prepare(statement.format(q="", k=2)) for statement in SHARED]
+            found.append([traits(one) for one in prepared])
+        assert session.instance.telemetry.plan_cache_copies_total - before == len(SHARED)
+        assert found[0] == found[1]
+
+
+async def test_a_copy_follows_the_roles_of_its_own_user():
+    def script() -> Iterator[str]:
+        query = "SELECT * FROM secret ORDER BY id"
+        yield from tour(query)
+        for change in "GRANT r1 TO r0", "REVOKE r1 FROM r0", "ALTER ROLE r0 BYPASSRLS":
+            for tenant in "t2", "t1":
+                yield from (f"SET ROLE r0; SET search_path = {tenant}, public", query)
+            yield from (f"RESET ROLE; {change}; SET ROLE r0", query)
+
+    assert await compare(script(), 3) > 2
 
 
 async def test_a_much_larger_tenant_has_its_own_plan_and_few_copies_are_kept():

@@ -57,6 +57,7 @@ class PlanCache:
 
     def __init__(self, size_max: int, copies_max: int = 0) -> None:
         self.size_max = size_max
+        self.copies_max = copies_max if size_max else 0
         self.plans: Recent[Prepared] = Recent(size_max)
         """By their texts."""
         self.forms: Recent[Form] = Recent(size_max)
@@ -67,9 +68,9 @@ class PlanCache:
         """BEGIN, SET and their like. They are apart, so that ever new values and names push no plan out."""
         self.models = Models(size_max)
         """The plans and forms once more, as other tenants look for them."""
-        self.copies: Recent[Prepared | Form] = Recent(copies_max)
+        self.copies: Recent[Prepared | Form] = Recent(self.copies_max)
         """Models that are bound to one tenant's tables. They are apart, so that many tenants push no plan out."""
-        self._shapes: Recent[tuple[StoredRelation, Shape | None]] = Recent(copies_max)
+        self._shapes: Recent[tuple[StoredRelation, Shape | None]] = Recent(self.copies_max)
         self.under_way: dict[object, Signal] = {}
         """The keys whose plans are being made."""
 

@@ -104,7 +104,7 @@ def _find(session: SessionState, request: Request) -> Prepared | None:
 def _find_copy(session: SessionState, request: Request, names: Names) -> Prepared | None:
     """Return the statement with a copy of another tenant's plan."""
     text = request.text
-    if len(text) > tenant_plans.TEXT_MAX:
+    if len(text) > tenant_plans.TEXT_MAX or not session.instance.plans.models.has_other_tenants(names.scope):
         return None
     lifted = request.lifted(session, names.scope)
     if lifted is not None:

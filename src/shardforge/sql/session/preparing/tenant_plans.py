@@ -12,13 +12,14 @@ from shardforge.sql.parse import Statement
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.parse.statements import LONG_TEXT
 from shardforge.sql.plan.rebinding import Counterparts
-from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
+from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.plan_cache.templates import Form, TemplatePlan
 from shardforge.sql.session.plan_cache.tenants.matching import Match, applying_policies
 from shardforge.sql.session.plan_cache.tenants.mentions import is_tenant, without_qualifier
 from shardforge.sql.session.plan_cache.tenants.models import Model
+from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.settings.names import Names
 from shardforge.sql.session.settings.values import without_tenant
 from shardforge.sql.session.state import SessionState
@@ -142,10 +143,14 @@ def _exchanged(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str
 def _copy(session: SessionState, names: Names, model: Model, old: str, new: str) -> Prepared | None:
     catalog, pattern = names.catalog, model.pattern(old)
     match = None if pattern is None else pattern.match(catalog, names.scope, new, session.instance.plans.shape_of)
-    if pattern is None or match is None or _policies(session, catalog, match.dependencies) != model.policies:
+    if pattern is None or match is None:
         return None
-    if model.policies:
-        match.dependencies.listed["_roles"] = MAP_OF["_roles"](catalog)
+    if model.policies:  # row security is a part of a table's shape, so without it the tenant has no policies either
+        roles = RecordingCatalog(catalog, names.scope)
+        if _policies(session, roles, match.dependencies) != model.policies:
+            return None
+        match.dependencies.entries |= roles.dependencies.entries
+        match.dependencies.listed |= roles.dependencies.listed
     executable = model.prepared.executable
     assert executable is not None, "a model has a plan"
     if pattern.numbers:

@@ -86,7 +86,8 @@ class RoutedPlans:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._catalog = instance.catalog
-        self._plans: Recent[_RoutedPlan] = Recent(instance.plans.size_max)
+        self._plans: Recent[_RoutedPlan] = Recent(instance.plans.size_max + instance.plans.copies_max // 2)
+        """Each tenant has its own. One that is missing costs a declined call, so there is room for many."""
         self._planning: set[bytes] = set()
 
     def change(self, change: bytes | RoutedChange, draft: Draft) -> bytes | ChangeDeclined:

@@ -13,7 +13,9 @@ _NAME: Final = re.compile(r"[\w-]+", re.ASCII)
 _QUALIFIER: Final = re.compile(r'(?<![\w$".])(?:([a-z_][a-z0-9_]*+)|"([\w-]++)")\.')
 _STORED_TOKEN: Final = re.compile(r"""nextval\('(\d+)'::regclass\)|'[^']*'|"([^"]*)"(\.?)|([\w$]+)(\.?)""")
 _ESCAPES: Final = re.compile(r"""(?<![\w$'])(?:u&['"]|e')""", re.IGNORECASE)
-_BY_NUMBER: Final = frozenset({"nextval", "regclass", "regtype", "regnamespace", "_regclass", "_regtype"})
+_BY_NUMBER: Final = frozenset(
+    {"nextval", "regclass", "regtype", "regnamespace", "_regclass", "_regtype", "_regnamespace"}
+)
 """With these words a text can turn a name into an oid, which a conversion may then hide in any constant."""
 
 
@@ -54,7 +56,7 @@ def qualifiers_in(node: Any, schema: str) -> int | None:
     while waiting:
         part = waiting.pop()
         if isinstance(part, str):
-            if part == schema or part in _BY_NUMBER:
+            if (schema and part == schema) or part in _BY_NUMBER:
                 return None
         elif isinstance(part, list):
             waiting += part

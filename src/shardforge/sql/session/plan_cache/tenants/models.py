@@ -39,7 +39,7 @@ class Model:
         """What a tenant needs in the place of this schema. None: no tenant can take that place."""
         if schema not in self._patterns:
             try:
-                is_known = not schema or self._names_only_as_qualifier(schema)
+                is_known = self._names_only_as_qualifier(schema)
                 self._patterns[schema] = Pattern(self.prepared.dependencies, schema) if is_known else None
             except (NotRebindableError, DatabaseError):
                 self._patterns[schema] = None
@@ -47,7 +47,7 @@ class Model:
 
     def _names_only_as_qualifier(self, schema: str) -> bool:
         """Whether the text names the schema exactly where another tenant's text has that tenant's name."""
-        cuts = len(self.pieces) - 1 if schema == self.qualifier else 0
+        cuts = len(self.pieces) - 1 if schema and schema == self.qualifier else 0
         if cuts and any(mentions(piece, schema) for piece in self.pieces):
             return False
         return qualifiers_in([statement.node for statement in parse(self.text)], schema) == cuts
@@ -74,6 +74,12 @@ class Models:
         self._size_max = size_max
         self._by_statement: dict[object, list[Model]] = {}
         self._keys: OrderedDict[Model, object] = OrderedDict()
+        self._scopes: set[object] = set()
+        """Two of the scopes that have had a model. None stands for any whose model has a qualifier."""
+
+    def has_other_tenants(self, scope: object) -> bool:
+        """Whether a search can find anything for a scope. With one tenant it cannot, and is spared."""
+        return len(self._scopes) > (scope in self._scopes)
 
     def of(self, key: object) -> list[Model]:
         """The models of a statement, the most recently used first."""
@@ -82,6 +88,8 @@ class Models:
     def put(self, key: object, model: Model) -> None:
         """Keep a model, or note that it was used."""
         self.drop(model)
+        if len(self._scopes) < 2:
+            self._scopes.add(None if model.qualifier else model.prepared.dependencies.scope)
         self._keys[model] = key
         models = self._by_statement.setdefault(key, [])
         models.insert(0, model)
