@@ -92,6 +92,7 @@ SHARED = [
     "UPDATE {q}secret SET level = {k} - 1 WHERE id = 1 RETURNING *",
     "DELETE FROM {q}author WHERE id = {k} + 1 RETURNING name",
     "DELETE FROM {q}book WHERE title = 't{k}' RETURNING id",
+    "INSERT INTO {q}book (kind, title) VALUES " + ", ".join(f"(2, 'm{{k}} {n}')" for n in range(20)) + " RETURNING id",
 ]
 OWN = [
     "SELECT name FROM t0.author ORDER BY id",
@@ -103,6 +104,7 @@ OWN = [
     "SELECT pg_get_serial_sequence('author', 'id'), has_table_privilege('author'::regclass, 'select')",
     "SELECT * FROM public.first_names ORDER BY 1",
     "SELECT n, current_user, current_schema, to_regclass('author')::oid FROM pool ORDER BY n",
+    "INSERT INTO {q}secret VALUES " + ", ".join(f"(100 + nextval('t0.author_id_seq'), -{n})" for n in range(20)),
 ]
 TENANTS = 5
 

@@ -177,6 +177,7 @@ def _prepared(model: Prepared, executable: Executable, match: Match) -> Prepared
         locks=tuple(sorted([TableUse(own(oid, oid), mode, name) for oid, mode, name in model.locks])),
         needs=tuple([need._replace(oid=own(need.oid, need.oid)) for need in model.needs]),
         parameter_domains=model.parameter_domains,
+        cell_readers=model.cell_readers,
         reads=model.reads,
         part=model.part,
     )

@@ -13,6 +13,8 @@ from shardforge.sql.parse import Statement
 from shardforge.sql.parse.literal_rows import Marked
 from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.tenants.mentions import may_name_objects
+from shardforge.sql.session.preparing import tenant_plans
 from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.rules import rules_for
 from shardforge.sql.session.preparing.statements import planned
@@ -22,14 +24,19 @@ from shardforge.sql.session.state import SessionState
 def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
     """Return the key of the statement's plan, or None if it cannot share one."""
     template = marked.template()
-    return None if template is None else (template, scope)
+    return None if template is None else (*template, scope)
 
 
 def find(session: SessionState, text: str, marked: Marked, scope: object) -> Prepared | None:
     """Return the statement with the plan of an earlier one, if there is such a plan and it can read these cells."""
-    known = session.instance.plans.plans.get(key(marked, scope))
+    cache, shared = session.instance.plans, key(marked, scope)
+    known = cache.plans.get(shared)
     if known is None or not session.is_fresh(known):
-        return None
+        if shared is None or not cache.models.has_other_tenants(scope):
+            return None
+        known = tenant_plans.find_for_text(session, lambda own: (*shared[:-1], own))
+        if known is None:
+            return None
     lists = [found for found in marked.lists.values() if isinstance(found, LongValues)]
     constants = tuple([reader.read(lists[place].cells, session.settings) for place, reader in known.cell_readers])
     if None in constants:
@@ -56,4 +63,7 @@ def prepare(
     made = planned(Statement({next(iter(statement.node)): {}}, ""), bound, environment, settings)
     made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in filter(None, noted)])
     session.instance.plans.plans.put(shared, made)
+    forms = [form for found in marked.lists.values() if isinstance(found, LongValues) for form in found.forms]
+    if not any(may_name_objects(form.text) for form in forms):  # the marked text, which is checked later, lacks them
+        tenant_plans.offer(session, shared, marked.text, made)
     return made.for_statement(Statement(made.node, statement.text), constants)

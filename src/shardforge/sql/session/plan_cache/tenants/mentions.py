@@ -33,6 +33,12 @@ def mentions(text: str, schema: str) -> bool:
     return name in lowered and re.search(rf"(?<![\w$]){re.escape(name)}(?![\w$])", lowered) is not None
 
 
+def may_name_objects(text: str) -> bool:
+    """Whether a text could qualify a name with any schema, or could ask for an oid."""
+    lowered = text.lower()
+    return any(sign in lowered for sign in (".", "&", *_BY_NUMBER))
+
+
 def without_qualifier(text: str, catalog: CatalogSnapshot) -> tuple[str, tuple[str, ...]]:
     """The first tenant whose name stands before a dot, or "", and the pieces of the text between such places."""
     schema, pieces, start = "", [], 0
