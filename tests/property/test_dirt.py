@@ -27,7 +27,7 @@ def test_two_generations_cover_their_writes_in_bounded_room(seed):
             now, recent = now.after_writes([(key, None) for key in keys], batch), recent + keys
         engine.write(batch)
         stored = dirt.dirt_of(engine)
-        for field in ("number", "older", "recent", "lengths"):
+        for field in ("number", "older", "recent", "lengths", "is_wide"):
             assert getattr(stored, field) == getattr(now, field)
         assert len(list(engine.scan(*mvcc.DIRT))) <= 1 + len(now.older) + len(now.recent) <= 1 + 2 * dirt.PREFIXES_MAX
         spans, written = now.spans(b"a", b"s"), older + recent

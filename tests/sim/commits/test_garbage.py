@@ -215,7 +215,8 @@ def test_a_sweep_after_a_large_transaction_reads_no_other_table_and_leaves_the_s
     play(scene, row_locks=20)
 
 
-def test_spans_stay_dirty_and_the_queue_stays_short_while_an_old_snapshot_lasts(looked, monkeypatch):
+@pytest.mark.parametrize("bounds", [{"ENTRIES_MAX": ROWS + 50}, {"QUEUE_MAX": 50, "OVERDUE_MAX": ROWS}])
+def test_spans_stay_dirty_and_the_queue_stays_short_while_an_old_snapshot_lasts(looked, monkeypatch, bounds):
     async def scene(cluster, client):
         report = await cluster.session(1)
         looked.clear()
@@ -223,12 +224,13 @@ def test_spans_stay_dirty_and_the_queue_stays_short_while_an_old_snapshot_lasts(
         for _ in range(4):
             await client.run("UPDATE t SET n = n + 1")
             await asyncio.sleep(RETENTION / 2)
-            assert len(cluster[1].services.leaders.led[1].garbage) <= garbage.ENTRIES_MAX
+            assert len(cluster[1].services.leaders.led[1].garbage) <= ROWS + 50
         assert (versions(cluster), sum(looked)) == (5 * ROWS, 0)
         await report.run("COMMIT")
         await until(lambda: versions(cluster) == ROWS, 3 * RETENTION)
 
-    monkeypatch.setattr(garbage, "ENTRIES_MAX", ROWS + 50)
+    for name, bound in bounds.items():
+        monkeypatch.setattr(garbage, name, bound)
     play(scene)
 
 

@@ -1,6 +1,13 @@
-"""On a nearly full disk, old row versions go at once; otherwise they stay for stale readers."""
+"""Old row versions go at once on a nearly full disk, and are found although no UPDATE has replaced them."""
 
+import pytest
+
+from shardforge.sql.execute.large_objects import PAGE
+from shardforge.storage import mvcc
 from shardforge.storage.space import Pressure, Space
+from shardforge.storage.sst.writer import plain_pairs
+from shardforge.txn.bulk.ingest import ingest
+from shardforge.txn.bulk.pieces import SortedFile
 from tests.inprocess import run, running_node, session_of
 
 
@@ -15,3 +22,31 @@ async def test_old_versions_give_way_to_a_full_disk():
         assert garbage.horizon(retained=not node.host.lacks_space()) == garbage.horizon()
         node.host.set_space(Space(Pressure.LOW, 10, 1000))
         assert newest - garbage.horizon(retained=not node.host.lacks_space()) < retention_us / 10
+
+
+@pytest.mark.interpreted
+async def test_a_load_makes_its_span_dirty_only_when_it_is_repeated(tmp_path):
+    async def write(timestamp, _boundaries):
+        versions = [mvcc.version_key(key, timestamp) for key in keys]
+        (tmp_path / "file").write_bytes(plain_pairs(versions, [b"row"] * len(keys)))
+        return [SortedFile(str(tmp_path / "file"), keys[0], keys[-1])]
+
+    keys = [b"r\x00file%03d" % number for number in range(100)]
+    async with running_node() as node:
+        leader, garbage = node.services.leaders.led[1], node.services.leaders.garbage
+        for dirty in [], [b"r\x00file0"]:
+            await ingest(node.store.coordinator, leader.blocking, [(keys[0], keys[-1])], write)
+            assert (leader.machine.dirt.prefixes(), bool(leader.unqueued_until)) == (dirty, bool(dirty))
+        assert leader.machine.dirt.is_wide
+        garbage.horizon = lambda **_: node.store.oracle.last
+        await garbage.sweep(leader)
+        assert len(list(leader.engine.keys(*mvcc.versions_of(b"r", b"s")))) == len(keys)
+
+
+async def test_the_collector_knows_the_replaced_pages_of_a_large_object():
+    async with running_node() as node:
+        session, leaders = session_of(node), node.services.leaders.led.values()
+        await run(session, "SELECT lo_from_bytea(4711, repeat('a', 8192)::bytea)")
+        before = {entry.key for leader in leaders for entry in leader.garbage}
+        await run(session, "SELECT lo_put(4711, 0, repeat('b', 8192)::bytea)")
+        assert len({entry.key for leader in leaders for entry in leader.garbage} - before) >= 8192 // PAGE

@@ -48,8 +48,10 @@ PAUSE_SECONDS = 0.01
 """Between two commands, when there is much to collect."""
 QUEUE_MAX = 20_000
 """Beyond so many entries a shard's retention gives way; snapshots in use never do."""
-ENTRIES_MAX = 120_000
-"""The queues of a process hold this many entries together, some 25 MB. Beyond that the longest gives way to a sweep."""
+OVERDUE_MAX = 100_000
+"""The queues of a process may exceed `QUEUE_MAX` by this many entries together. Then the longest becomes a sweep."""
+ENTRIES_MAX = 500_000
+"""It also does when they hold this many in all, some 100 MB. Only many busy shards reach that."""
 STONES_MAX = 40_000
 """Beyond this many stones the oldest ones are lifted early."""
 FOLLOWERS_US = 5_000_000
@@ -203,7 +205,7 @@ class GarbageCollector:
 
     def _bound_queues(self) -> None:
         """Let sweeps take the place of the longest queues. An old snapshot would otherwise fill the memory."""
-        while sum([len(leader.garbage) for leader in self._led.values()]) > ENTRIES_MAX:
+        while _are_too_long([len(leader.garbage) for leader in self._led.values()]):
             leader = max(self._led.values(), key=_queued)
             if len(leader.garbage) > QUEUE_MAX:
                 self._crowded.add(leader.replica.id)
@@ -438,6 +440,10 @@ class GarbageCollector:
             self._watches[shard].swept = whole_until
         if leader.open and crowded and (sweep.left_stones or leader.unqueued_until):
             self._crowded.add(shard)
+
+
+def _are_too_long(lengths: list[int]) -> bool:
+    return sum(lengths) > ENTRIES_MAX or sum([max(0, length - QUEUE_MAX) for length in lengths]) > OVERDUE_MAX
 
 
 def _queued(leader: Leader) -> int:

@@ -67,12 +67,12 @@ class SpanResolution:
 
     def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
         """The keys of its first intents in a span, and the bound up to which these are all. It yields."""
-        span, reached = self._leader.descriptor.span, start
+        span = self._leader.descriptor.span
         if span.start <= start and end <= span.end:
             with suppress(DamageError):  # the other way reads what it can
                 some, reached = self._leader.try_intents(start, end, resolution.KEYS_A_STEP, resolution.BYTES_A_STEP)
-        if reached > start:
-            return [key for key, intent in some if intent.txn == self._txn], reached
+                if reached > start:
+                    return [key for key, intent in some if intent.txn == self._txn], reached
         keys: list[bytes] = []
         size = 0
         for seen, (key, intent) in enumerate(readable_intents(self._leader, start, end), 1):

@@ -32,18 +32,17 @@ _NONE: Final[frozenset[bytes]] = frozenset()
 class Dirt:
     """One shard's dirty prefixes. An instance never changes, so an entry that is not written leaves no trace."""
 
-    def __init__(self, number: int, older: frozenset[bytes], recent: frozenset[bytes], lengths: bytes) -> None:
+    def __init__(
+        self, number: int, older: frozenset[bytes], recent: frozenset[bytes], lengths: bytes, is_wide: bool
+    ) -> None:
         self.number = number
         """The number of the recent generation. With 0 the shard notes nothing yet, and all of it counts as dirty."""
         self.older = older
         self.recent = recent
         self.lengths = lengths
         """The length of new prefixes, by their first byte. Each kind of key has its own, as their layouts differ."""
-
-    @property
-    def is_wide(self) -> bool:
-        """Whether the recent prefixes stand for many more keys than their number."""
-        return self.lengths != _UNCUT or b"" in self.recent
+        self.is_wide = is_wide
+        """Whether the recent prefixes may stand for many more keys than their number."""
 
     def prefixes(self) -> list[bytes]:
         """The prefixes of both generations, in order."""
@@ -68,23 +67,25 @@ class Dirt:
             lengths, recent = self.lengths, self.recent
             for key, _ in writes:
                 if key[: lengths[key[0]]] not in recent:
-                    return self.widened([write[0] for write in writes], batch)
+                    return self._with([write[0] for write in writes], False, batch)
         return self
 
-    def widened(self, prefixes: Iterable[bytes], batch: list[Write]) -> Dirt:
-        """Return the dirt that also covers these keys or prefixes, and add the change to `batch`."""
-        if not self.number:
-            return self
+    def widened(self, prefixes: Sequence[bytes], batch: list[Write]) -> Dirt:
+        """Return the dirt that also covers these prefixes, and add the change to `batch`."""
+        return self._with(prefixes, True, batch) if self.number and prefixes else self
+
+    def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write]) -> Dirt:
         lengths = self.lengths
         new = _cut(prefixes, lengths) - self.recent
         recent = self.recent | new
         if len(recent) > PREFIXES_MAX:
             recent, lengths = _halved(recent, lengths)
-            new = recent - self.recent
+            new, are_wide = recent - self.recent, True
             batch += _stored(self.number, self.recent - recent, None)
-            batch.append(_header(self.number, lengths))
+        if are_wide:
+            batch.append(_header(self.number, lengths, True))
         batch += _stored(self.number, new, b"")
-        return Dirt(self.number, self.older, recent, lengths)
+        return Dirt(self.number, self.older, recent, lengths, self.is_wide or are_wide)
 
     def aged(self, clean: bool, batch: list[Write]) -> Dirt:
         """Return the dirt without its older generation, or without both if `clean`, and add the change to `batch`."""
@@ -93,11 +94,11 @@ class Dirt:
             batch += _stored(self.number, self.recent if clean else _NONE, None)
         else:  # an unknown shard has stored nothing
             batch += _stored(self.number, _NONE if clean else self.recent, b"")
-        batch.append(_header(self.number + 1, _UNCUT))
-        return Dirt(self.number + 1, _NONE if clean else self.recent, _NONE, _UNCUT)
+        batch.append(_header(self.number + 1, _UNCUT, False))
+        return Dirt(self.number + 1, _NONE if clean else self.recent, _NONE, _UNCUT, False)
 
 
-UNKNOWN: Final = Dirt(0, _NONE, frozenset(EVERYTHING), _UNCUT)
+UNKNOWN: Final = Dirt(0, _NONE, frozenset(EVERYTHING), _UNCUT, True)
 """The dirt of a shard that an earlier release has written."""
 
 
@@ -107,7 +108,7 @@ def dirt_of(reader: Reader) -> Dirt:
     if header is None:
         return UNKNOWN
     number = int.from_bytes(header[:8])
-    return Dirt(number, _generation(reader, number - 1), _generation(reader, number), header[8:])
+    return Dirt(number, _generation(reader, number - 1), _generation(reader, number), header[9:], bool(header[8]))
 
 
 def common_prefix(first: bytes, last: bytes) -> bytes:
@@ -127,8 +128,8 @@ def _generation(reader: Reader, number: int) -> frozenset[bytes]:
     return frozenset([key[len(place) :] for key, _ in reader.scan(place, _place(number + 1))])
 
 
-def _header(number: int, lengths: bytes) -> Write:
-    return mvcc.DIRT[0], number.to_bytes(8) + lengths
+def _header(number: int, lengths: bytes, is_wide: bool) -> Write:
+    return mvcc.DIRT[0], number.to_bytes(8) + bytes([is_wide]) + lengths
 
 
 def _stored(number: int, prefixes: Collection[bytes], value: bytes | None) -> list[Write]:
