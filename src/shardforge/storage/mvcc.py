@@ -59,9 +59,6 @@ PORTION_BYTES: Final = 1 << 20
 LOOKED_AT_ONCE: Final = 256
 """Versions that a scan passes before others run."""
 
-STEPS_BEFORE_SEEK: Final = 4
-"""A seek costs as much as this many steps."""
-
 KINDS: Final = (b"v", b"i", b"c", b"t", b"f")
 """The prefixes of the engine's keys that belong to user keys."""
 
@@ -309,37 +306,6 @@ def newest_of_run(reader: Reader, run: Sequence[bytes]) -> dict[bytes, Version]:
     return found
 
 
-def newest_rows(engine: Engine, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
-    """The timestamp and the value of each key's newest version. Keys that follow each other need no seek.
-
-    None: a key has no row, a value is large, or many removed keys are in the way.
-    """
-    end = b"v" + max(keys) + _AFTER_OLDEST
-    walk = engine.walk(end)
-    key_here, value_here, step = walk.key, walk.value, walk.next
-    found: list[tuple[int, bytes]] = []
-    here: bytes | None = None
-    try:
-        for key in keys:
-            prefix, steps = b"v" + key, 0
-            while here is not None and here < prefix and steps < STEPS_BEFORE_SEEK:
-                step()
-                here, steps = key_here(), steps + 1
-            if here is None or not steps or here < prefix:  # only a step from a smaller key finds the newest version
-                walk.seek(prefix, end, False)
-                here = key_here()
-            if here is None or here[:-8] != prefix or not is_row(here):
-                return None
-            value: bytes = value_here()
-            if is_stub(value):
-                return None
-            packed: int = _TOP - _unpack_u64(here[-8:])[0]
-            found.append((packed >> 1, value))
-        return found
-    finally:
-        walk.close()
-
-
 # ---- reads of spans ------------------------------------------------------------------------------
 
 
@@ -426,34 +392,6 @@ def intents(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) 
     """The intents on keys of the span, in key order, or against it."""
     for engine_key, data in reader.scan(b"i" + start, b"i" + end, reverse=reverse):
         yield Intent(engine_key[1:], data)
-
-
-def first_intents(engine: Engine, start: bytes, end: bytes, count: int, size: int) -> tuple[list[Pair], bytes]:
-    """Return the first intents of a span by their user keys, and the bound up to which these are all.
-
-    It stops after `count` intents or `size` bytes, and before a large value or many removed keys. It never yields.
-    """
-    high = b"i" + end
-    walk = engine.walk(high)
-    key_here, value_here, step = walk.key, walk.value, walk.next
-    found: list[Pair] = []
-    try:
-        walk.seek(b"i" + start, high, False)
-        while len(found) < count and size > 0:
-            here: bytes | None = key_here()
-            if here is None and walk.gave_up():
-                break
-            if here is None or here >= high:
-                return found, end
-            data: bytes = value_here()
-            if is_stub(data):
-                break
-            found.append((here[1:], data))
-            size -= len(data)
-            step()
-        return found, found[-1][0] + b"\x00" if found else start
-    finally:
-        walk.close()
 
 
 def receipts(reader: Reader) -> list[Pair]:

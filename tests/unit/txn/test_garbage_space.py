@@ -1,5 +1,7 @@
 """Old row versions go at once on a nearly full disk, and are found although no UPDATE has replaced them."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from shardforge.sql.execute.large_objects import PAGE
@@ -7,7 +9,6 @@ from shardforge.storage import mvcc
 from shardforge.storage.space import Pressure, Space
 from shardforge.storage.sst.writer import plain_pairs
 from shardforge.txn.bulk.ingest import ingest
-from shardforge.txn.bulk.pieces import SortedFile
 from tests.inprocess import run, running_node, session_of
 
 
@@ -29,7 +30,7 @@ async def test_a_load_makes_its_span_dirty_only_when_it_is_repeated(tmp_path):
     async def write(timestamp, _boundaries):
         versions = [mvcc.version_key(key, timestamp) for key in keys]
         (tmp_path / "file").write_bytes(plain_pairs(versions, [b"row"] * len(keys)))
-        return [SortedFile(str(tmp_path / "file"), keys[0], keys[-1])]
+        return [SimpleNamespace(path=str(tmp_path / "file"), first=keys[0], last=keys[-1])]
 
     keys = [b"r\x00file%03d" % number for number in range(100)]
     async with running_node() as node:

@@ -12,7 +12,7 @@ from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.span_resolution import SpanResolution
 from shardforge.shard.locks.pending import PendingCommit
-from shardforge.storage import mvcc
+from shardforge.storage import mvcc, neighbours
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import transaction
 from tests.inprocess import MEMORY, run, running_node, session_of
@@ -83,10 +83,10 @@ def test_newest_rows_are_found_in_any_order_and_among_any_versions():
     engine, keys = MemoryEngine(), [b"k%02d" % number for number in range(20)]
     engine.write([mvcc.put_version(key, at, b"%d" % at) for n, key in enumerate(keys) for at in range(1, n + 2)])
     for places in range(20), range(19, -1, -1), [0, 2, 2, 9, 1]:
-        assert mvcc.newest_rows(engine, [keys[n] for n in places]) == [(n + 1, b"%d" % (n + 1)) for n in places]
+        assert neighbours.newest_rows(engine, [keys[n] for n in places]) == [(n + 1, b"%d" % (n + 1)) for n in places]
     engine.write([mvcc.put_version(keys[1], 50, None)])
-    assert mvcc.newest_rows(engine, keys[:3]) is None
-    assert mvcc.newest_rows(engine, [keys[0], b"k0x"]) is None
+    assert neighbours.newest_rows(engine, keys[:3]) is None
+    assert neighbours.newest_rows(engine, [keys[0], b"k0x"]) is None
 
 
 def test_scans_pass_the_resolved_keys_of_a_pending_commit():

@@ -20,7 +20,7 @@ from shardforge.shard.leader.locking import VERDICT_SECONDS
 from shardforge.shard.leader.lone_changes import Draft
 from shardforge.shard.leader.reads import INTENTS_MAX
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.storage import mvcc
+from shardforge.storage import neighbours
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 
@@ -75,7 +75,7 @@ class LocalLeader(Door):
         try:
             if not leader.lease.held() or leader.engine.has_large_values or leader.pending.has_any(keys):
                 return None
-            return mvcc.newest_rows(leader.engine, keys)
+            return neighbours.newest_rows(leader.engine, keys)
         except DamageError:  # the call for one key waits for the repair
             return None
 

@@ -17,7 +17,7 @@ from shardforge.shard.locks.key_spans import PLACE_BYTES
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Intent, KeyValue, decode_intent, intent_at
-from shardforge.storage import mvcc
+from shardforge.storage import mvcc, neighbours
 from shardforge.storage.engine import Engine, Outline, Pair, Readable, Snapshot, Sparse
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
@@ -197,7 +197,7 @@ class ShardReader(VersionReader):
 
         The bound is `start` where it takes `intents` to get on.
         """
-        pairs, reached = mvcc.first_intents(self.engine, start, end, count, size)
+        pairs, reached = neighbours.first_intents(self.engine, start, end, count, size)
         return [(key, decode_intent(data)) for key, data in pairs], reached
 
     def intents(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, Intent]]:

@@ -66,7 +66,7 @@ from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.dirt import UNKNOWN, Dirt
 from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
-from shardforge.storage import mvcc
+from shardforge.storage import mvcc, neighbours
 from shardforge.storage.change_notes import Stretch
 from shardforge.storage.engine import Engine, Outline, Write
 
@@ -296,7 +296,7 @@ class Application:
         if len(keys) <= RESOLVED_KEYS_MANY or self._reader.has_large_values:
             return {}
         return dict(
-            mvcc.first_intents(self._reader, min(keys), max(keys) + b"\x00", len(keys), 2 * mvcc.PORTION_BYTES)[0]
+            neighbours.first_intents(self._reader, min(keys), max(keys) + b"\x00", len(keys), 2 * mvcc.PORTION_BYTES)[0]
         )
 
     def _forget(self, command: Forget) -> Outcome:

@@ -1,0 +1,74 @@
+"""Reads the versions or intents of many keys that lie side by side, by steps of one iterator (`mvcc`). PURE.
+
+Large transactions need them so. Both functions give way where they meet something slow, and their callers then seek.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine, Pair
+from shardforge.storage.rocksdb.large_values import is_stub
+
+STEPS_BEFORE_SEEK: Final = 4
+"""A seek costs as much as this many steps."""
+
+
+def newest_rows(engine: Engine, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
+    """The timestamp and the value of each key's newest version. Keys that follow each other need no seek.
+
+    None: a key has no row, a value is large, or many removed keys are in the way.
+    """
+    end = mvcc.history_span(b"", max(keys) + b"\x00")[1]
+    walk = engine.walk(end)
+    key_here, value_here, step = walk.key, walk.value, walk.next
+    found: list[tuple[int, bytes]] = []
+    here: bytes | None = None
+    try:
+        for key in keys:
+            prefix, steps = b"v" + key, 0
+            while here is not None and here < prefix and steps < STEPS_BEFORE_SEEK:
+                step()
+                here, steps = key_here(), steps + 1
+            if here is None or not steps or here < prefix:  # only a step from a smaller key finds the newest version
+                walk.seek(prefix, end, False)
+                here = key_here()
+            if here is None or here[:-8] != prefix or not mvcc.is_row(here):
+                return None
+            value: bytes = value_here()
+            if is_stub(value):
+                return None
+            found.append((mvcc.time_of(here, value), value))
+        return found
+    finally:
+        walk.close()
+
+
+def first_intents(engine: Engine, start: bytes, end: bytes, count: int, size: int) -> tuple[list[Pair], bytes]:
+    """Return the first intents of a span by their user keys, and the bound up to which these are all.
+
+    It stops after `count` intents or `size` bytes, and before a large value or many removed keys. It never yields.
+    """
+    high = b"i" + end
+    walk = engine.walk(high)
+    key_here, value_here, step = walk.key, walk.value, walk.next
+    found: list[Pair] = []
+    try:
+        walk.seek(b"i" + start, high, False)
+        while len(found) < count and size > 0:
+            here: bytes | None = key_here()
+            if here is None and walk.gave_up():
+                break
+            if here is None or here >= high:
+                return found, end
+            data: bytes = value_here()
+            if is_stub(data):
+                break
+            found.append((here[1:], data))
+            size -= len(data)
+            step()
+        return found, found[-1][0] + b"\x00" if found else start
+    finally:
+        walk.close()
