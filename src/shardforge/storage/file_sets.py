@@ -72,7 +72,7 @@ class MemoryExport:
     def __init__(self, engine: Engine) -> None:
         pairs = list(engine.scan(b"", b"\xff"))
         data = plain_pairs([key for key, _ in pairs], [value for _, value in pairs])
-        self._data = data + crc32c(data).to_bytes(_CHECKSUM_BYTES)
+        self._data: bytes = data + crc32c(data).to_bytes(_CHECKSUM_BYTES)
         self.files = [ListedFile("pairs", len(self._data))]
 
     def read(self, name: str, offset: int, size: int) -> bytes:

@@ -193,6 +193,7 @@ async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch)
         await ask(three, controller_node.id, TAKE, far)
 
 
+@pytest.mark.slow
 @given_by(on_three)
 async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: Three, *, monkeypatch):
     """The checkpoint is slow, so it would hold later entries if these did not wait for it."""

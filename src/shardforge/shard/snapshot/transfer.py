@@ -115,7 +115,7 @@ def unpack_piece(answer: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
 
 def packed_bytes(data: bytes) -> bytes:
     """A piece of a file as a call's answer: its bytes, and then their checksum."""
-    return data + google_crc32c.value(data).to_bytes(_CHECKSUM_BYTES)
+    return data + int(google_crc32c.value(data)).to_bytes(_CHECKSUM_BYTES)
 
 
 def unpack_bytes(answer: bytes) -> bytes:

@@ -237,6 +237,10 @@ class CatalogStore:
         """The rows of a table of any database, by its committed statistics; -1: they are not known."""
         return next((s.statistics.rows_of(table) for s in self._current.values() if s.table_by_id(table.id)), -1.0)
 
+    def statistics_of(self, table: Table) -> TableStatistics | None:
+        """The committed statistics of a table of any database."""
+        return next((s.statistics.of(table) for s in self._current.values() if s.table_by_id(table.id)), None)
+
     def databases(self) -> list[Database]:
         """Every database."""
         return [snapshot.database for snapshot in self._current.values()]

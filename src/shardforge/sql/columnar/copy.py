@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import replace
 from functools import partial
@@ -35,7 +35,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.database import LACKS_MEMORY, Database, Reader
 from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, is_for_worker
-from shardforge.sql.columnar.layout import number_of
+from shardforge.sql.columnar.layout import number_of, wide_columns
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, Viewer, logged, overlay_of
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
 from shardforge.sql.types import oids
@@ -90,6 +90,8 @@ class ColumnarCopy:
         """The tables in the database, whether they are watched or rest."""
         self.asked_at: dict[int, float] = {}
         """When a query has last asked for each table."""
+        self._used: dict[int, frozenset[int]] = {}
+        """The columns of each table that queries have asked for."""
         self._spill = spill
         self._budget = budget
         self._catalog = catalog
@@ -202,9 +204,11 @@ class ColumnarCopy:
 
     # ---- preparing tables ------------------------------------------------------------------------
 
-    def asked(self, table: Table) -> None:
-        """A query wants a table."""
-        self.asked_at[number_of(table)] = self.now()
+    def asked(self, table: Table, columns: Iterable[int]) -> None:
+        """Note that a query wants some columns of a table."""
+        number = number_of(table)
+        self.asked_at[number] = self.now()
+        self._used[number] = self._used.get(number, frozenset()).union(columns)
 
     def rows_of(self, table: Table) -> int:
         """How many rows a table has, by its copy or by its statistics; 0: nobody knows."""
@@ -221,15 +225,18 @@ class ColumnarCopy:
 
     def is_alterable(self, table: Table) -> bool:
         """Whether a table is watched under an earlier definition, so that it is ready a moment after `prepare`."""
-        copy = self.watched.get(number_of(table))
-        return copy is not None and not copy.holds(table) and self.stored[number_of(table)].shape.becomes(table)
+        number = number_of(table)
+        copy = self.watched.get(number)
+        if copy is None or copy.holds(table) or not copy.unused.isdisjoint(self._used.get(number, ())):
+            return False
+        return self.stored[number].shape.becomes(table)
 
     def backlog(self, table: Table) -> int | None:
         """How many changes a query of the table has to fold in first; None: it cannot be read."""
         copy = self.watched.get(number_of(table))
         if copy is None or copy.changes is None or not copy.holds(table) or self.damaged:
             return None
-        return copy.changes.backlog
+        return copy.changes.backlog if copy.unused.isdisjoint(self._used.get(number_of(table), ())) else None
 
     def prepare(self, table: Table, snapshot: Timestamp | None = None) -> asyncio.Task[None] | None:
         """The task that brings a table up to date in the background; None: it cannot be now.
@@ -291,7 +298,7 @@ class ColumnarCopy:
                 return True
             if not stored.shape.becomes(table):
                 return False
-            copy = TableCopy(table, stored.absent)
+            copy = TableCopy(table, stored.absent, stored.unused)
             try:
                 self.stored[number] = await database.write(partial(copy.alter, stored))
             except BaseException as error:
@@ -309,7 +316,7 @@ class ColumnarCopy:
 
     async def _fill(self, table: Table, snapshot: Timestamp | None) -> None:
         number, began = number_of(table), self.now()
-        TableCopy(table, ())  # nothing is loaded for a table whose key cannot be in the copy
+        TableCopy(table, (), ())  # nothing is loaded for a table whose key cannot be in the copy
         by_worker = await is_for_worker(self._coordinator, self._workers, table)
         if by_worker:
             await asyncio.gather(self.open(), self._workers.warm())  # both load their libraries
@@ -317,10 +324,14 @@ class ColumnarCopy:
         await self._alter(table)  # the file may have been closed until now
         stored = self.stored.get(number)
         absent, since = frozenset[int](), Timestamp(0)
+        unused = wide_columns(table, self._catalog.statistics_of(table))
+        used = self._used.get(number, frozenset())
         if stored is not None and stored.definition == definition_of(table):
-            absent, since = stored.absent, stored.read_at
+            absent, unused = stored.absent, stored.unused
+            since = stored.read_at if unused.isdisjoint(used) else since
+        unused -= used
         while True:
-            copy = TableCopy(table, absent)
+            copy = TableCopy(table, absent, unused)
             try:
                 await self._watch(database, copy, since if by_worker else None, snapshot)
                 break
@@ -436,6 +447,7 @@ class ColumnarCopy:
             self._release(number)
             self.stored.pop(number, None)
             self.asked_at.pop(number, None)
+            self._used.pop(number, None)
             self._freed = True
             try:
                 await self._database.write(partial(drop, number))

@@ -6,9 +6,12 @@ from typing import Final
 
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.statistics import TableStatistics
 from shardforge.sql.types import oids
 
 NUMERIC_DIGITS_MAX: Final = 38
+WIDE_BYTES: Final = 128
+"""Values that are wider on average are prose or documents, which few reports read and which fill most of a copy."""
 
 _TYPES: Final = {
     oids.BOOL: "BOOLEAN",
@@ -36,6 +39,14 @@ def name_in_copy(table: Table) -> str:
 def number_of(table: Table) -> int:
     """The table's number in keys."""
     return table.storage_id or table.id
+
+
+def wide_columns(table: Table, statistics: TableStatistics | None) -> frozenset[int]:
+    """The columns that get into the copy only when a query uses them."""
+    if statistics is None:
+        return frozenset()
+    wide = (column for column, found in statistics.columns.items() if found.width > WIDE_BYTES)
+    return frozenset(wide) - {part.column_id for part in table.indexes[0].columns}
 
 
 def scale_of(typmod: int) -> int:

@@ -16,6 +16,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columnar.answers import Row, Writer, columns_of, rows_of
 from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.layout import number_of
 from shardforge.sql.columnar.overlays import NotCopiedError, logged, view_of
 from shardforge.sql.columnar.sharing import SharedCopy
 from shardforge.sql.columnar.translate import Answer, Translation, translate
@@ -109,8 +110,9 @@ class ColumnarQueries:
         copy, transaction = self.copy, run.transaction
         snapshot: Timestamp | None = None if transaction.isolation is Isolation.READ_COMMITTED else transaction.snapshot
         found = []
-        for table in run.memo[Translation].tables:
-            copy.asked(table)
+        translation: Translation = run.memo[Translation]
+        for table in translation.tables:
+            copy.asked(table, translation.columns[number_of(table)])
             backlog = copy.backlog(table)
             if backlog is None or backlog > max(BACKLOG_MIN, run.seen // ROWS_A_CHANGE):
                 found.append((table, copy.prepare(table, snapshot)))

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Sequence
 from contextlib import ExitStack, aclosing
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -120,7 +120,7 @@ class CopyService:
     def _table(self, name: TableName) -> Table | None:
         table = next((one for one in self._catalog.tables_by(name[0]) if definition_of(one) == name[1]), None)
         if table is not None:
-            self._copy.asked(table)
+            self._copy.asked(table, [column.id for column in table.columns])  # the calls do not say which ones
         return table
 
     async def _prepare(self, _sender: int, wanted: tuple[TableName, Timestamp | None]) -> Readiness:
@@ -217,7 +217,7 @@ class SharedCopy:
         """Give up the calls that are under way."""
         await cancel_all([*self._preparing.values(), *self._cancelling])
 
-    def asked(self, table: Table) -> None:
+    def asked(self, table: Table, columns: Iterable[int]) -> None:
         """The first process notes this with each call."""
 
     def rows_of(self, table: Table) -> int:

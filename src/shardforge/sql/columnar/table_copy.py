@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from shardforge.storage.rows.rowcolumns import RowColumns
 
 CATALOG: Final = (
-    "CREATE TABLE copied (number BIGINT, definition VARCHAR, shape BLOB, read_at BIGINT, absent INTEGER[]);"
+    "CREATE TABLE copied"
+    " (number BIGINT, definition VARCHAR, shape BLOB, read_at BIGINT, absent INTEGER[], unused INTEGER[]);"
 )
 """A row for each table. It is written in the transaction that fills or alters the table."""
 
@@ -43,6 +44,8 @@ class Stored(NamedTuple):
     """Rows up to this timestamp have their fingerprints; 0: none has."""
     absent: frozenset[int]
     """Columns with values that DuckDB cannot hold."""
+    unused: frozenset[int]
+    """Wide columns that no query had used when it was filled."""
     rows: int
     """The most rows that it has had since it was filled, or last found to have shrunk."""
 
@@ -50,12 +53,14 @@ class Stored(NamedTuple):
 def stored_tables(cursor: duckdb.DuckDBPyConnection) -> dict[int, Stored]:
     """The tables that the database has, by their numbers."""
     found = cursor.execute(
-        "SELECT number, definition, shape, read_at, absent, estimated_size"
+        "SELECT number, definition, shape, read_at, absent, unused, estimated_size"
         " FROM copied JOIN duckdb_tables() ON table_name = 't' || number"
     ).fetchall()
     return {
-        number: Stored(digest, msgspec.msgpack.decode(shape, type=Shape), at, frozenset(absent), rows)
-        for number, digest, shape, at, absent, rows in found
+        number: Stored(
+            digest, msgspec.msgpack.decode(shape, type=Shape), at, frozenset(absent), frozenset(unused), rows
+        )
+        for number, digest, shape, at, absent, unused, rows in found
     }
 
 
@@ -73,16 +78,18 @@ def definition_of(table: Table) -> str:
 class TableCopy:
     """One table of the copy. It is made for one definition of its table."""
 
-    def __init__(self, table: Table, absent: Collection[int]) -> None:
+    def __init__(self, table: Table, absent: Collection[int], unused: Collection[int]) -> None:
         """Raises NotCopiedError."""
         self.table = table
         self.name = name_in_copy(table)
         self.definition = definition_of(table)
         self.absent = frozenset(absent)
+        self.unused = frozenset(unused)
+        left_out = self.absent | self.unused
         self.columns = {
             column.id: kind
             for column in table.columns
-            if not column.dropped and column.id not in absent and (kind := type_in_copy(column)) is not None
+            if not column.dropped and column.id not in left_out and (kind := type_in_copy(column)) is not None
         }
         self.key = [part.column_id for part in table.indexes[0].columns]
         if not all(column in self.columns for column in self.key):
@@ -138,11 +145,10 @@ class TableCopy:
         number, shape = number_of(self.table), shape_of(self.table)
         cursor.execute(f"DELETE FROM copied WHERE number = {number}")
         encoded = f"unhex('{msgspec.msgpack.encode(shape).hex()}')"
-        cursor.execute(
-            f"INSERT INTO copied VALUES ({number}, '{self.definition}', {encoded}, {read_at}, {sorted(self.absent)})"
-        )
+        left_out = f"{sorted(self.absent)}, {sorted(self.unused)}"
+        cursor.execute(f"INSERT INTO copied VALUES ({number}, '{self.definition}', {encoded}, {read_at}, {left_out})")
         ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
-        return Stored(self.definition, shape, read_at, self.absent, self.rows)
+        return Stored(self.definition, shape, read_at, self.absent, self.unused, self.rows)
 
     def values(self, columns: Sequence[int]) -> str:
         """Columns of a block of rows as the copy has them."""

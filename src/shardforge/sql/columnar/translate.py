@@ -62,6 +62,8 @@ class Translation(NamedTuple):
 
     sql: str
     tables: tuple[Table, ...]
+    columns: dict[int, set[int]]
+    """The ids of the columns that it names, by the number of their table."""
     answers: tuple[Answer, ...]
     surely: bool
     """Whether nothing is computed in which DuckDB could find an error."""
@@ -84,7 +86,8 @@ def translate(query: tree.Query, run: Run, *, ordered: bool = True, wide: bool =
     if not translator.tables:
         raise UnfitError("no table")
     sql = f"SELECT {', '.join(parts)} FROM ({inner})"
-    return Translation(sql, tuple(translator.tables.values()), tuple(answers), not translator.scalars.computes)
+    tables = tuple(translator.tables.values())
+    return Translation(sql, tables, translator.columns, tuple(answers), not translator.scalars.computes)
 
 
 def _is_settled(relation: Relation) -> bool:
@@ -141,6 +144,7 @@ class _Translator:
     def __init__(self, run: Run, *, wide: bool) -> None:
         self.scalars = Scalars(run, self._subquery, wide=wide)
         self.tables: dict[int, Table] = {}
+        self.columns: dict[int, set[int]] = {}
         self._ctes: dict[int, dict[ColumnId, Value]] = {}
 
     def relation(self, relation: Relation) -> str:
@@ -232,6 +236,7 @@ class _Translator:
             scale = scale_of(stored.typmod) if stored.type_oid == oids.NUMERIC else None
             values.append((column, Value(f"c{attnum}", scale)))
         self.tables[number_of(table)] = table
+        self.columns.setdefault(number_of(table), set()).update(attnum for _, attnum in columns)
         return f"SELECT {self._named(values)} FROM {name_in_copy(table)}"
 
     def _join(self, join: tree.Join) -> str:

@@ -361,3 +361,28 @@ def test_a_default_that_duckdb_cannot_hold_leaves_the_other_columns_usable(colum
         assert await run(session, "SELECT count(odd) FROM sale") == [(ROWS,)]
 
     on_node(test)
+
+
+def test_a_wide_column_is_copied_only_once_a_query_has_used_it(tmp_path, inserted):
+    wide = "SELECT sum(length(story)) FROM sale"
+
+    def held(node):
+        return [list(one.columns) for one in node.instance.columnar.copy.watched.values()]
+
+    async def test(node, session):
+        story = "ALTER TABLE sale ADD story text", "UPDATE sale SET story = repeat('x', 300)", "ANALYZE sale"
+        await doing(*LOAD, *story)(node, session)
+        await columns_agree(node, session)
+        await doing("ALTER TABLE sale ADD paid bool", REPORT)(node, session)
+        assert held(node) == [[1, 2, 3, 6]]
+        assert await run(session, wide) == [(300 * ROWS,)]
+        assert node.telemetry.columnar_queries_total == 3
+        assert held(node) == [[1, 2, 3, 5, 6]]
+
+    async def after_a_restart(node, session):
+        await columns_agree(node, session)
+        assert await run(session, wide) == [(300 * ROWS,)]
+
+    on_node(test, tmp_path)
+    on_node(after_a_restart, tmp_path)
+    assert inserted == [ROWS, ROWS]
