@@ -79,6 +79,7 @@ class ChangeNotes:
         self._size = 0
         self._notes_newest = 0
         self._demanded = False
+        self._is_unreadable = False
         self._bound = 0
         """A floor in place of an unknown one, until a batch has stored it."""
         self._coming = b""
@@ -101,7 +102,7 @@ class ChangeNotes:
         head = self._head
         if head is None:  # a new shard's first batch begins the notes, so its floor is 0
             if not may_begin and not self._demanded:
-                return []
+                return [give_up()] if self._is_unreadable else []
             head = self._coming_head = (_surveyed_floor(self._engine), 0, [])
         if self._bound:
             head = self._coming_head = (min(head[0], self._bound), head[1], head[2])
@@ -155,7 +156,7 @@ class ChangeNotes:
             head = self._engine.get(_HEAD)
             notes = [] if head is None else list(self._engine.scan(_NOTE, _PAGE))
         except DamageError:  # writes go on beside damage, and the notes begin anew
-            head, notes, self._demanded = None, [], True
+            head, notes, self._is_unreadable = None, [], True
         self._head = None if head is None else _decode_head(head)
         for _, note in notes:
             self._add(note, _decode_note(note)[0])

@@ -9,6 +9,7 @@ import pytest
 from shardforge.ids import Timestamp
 from shardforge.storage import change_notes, mvcc
 from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Pair
 from shardforge.storage.memory import MemoryEngine
 
@@ -85,3 +86,19 @@ def test_data_of_an_earlier_release_is_read_until_a_backup_is_later_than_all_of_
     again = ChangeNotes(engine)
     assert not again.lacks_floor()
     assert len(read(engine, again, 21, 22)) == 2
+
+
+@pytest.mark.parametrize("had_notes", [False, True])
+def test_damage_leaves_no_notes_that_could_fall_behind(monkeypatch: pytest.MonkeyPatch, had_notes: bool) -> None:
+    """Before the cluster's version is raised, an earlier release may apply the next entries."""
+
+    def damaged(*_: object) -> None:
+        raise DamageError("a block cannot be read")
+
+    engine = MemoryEngine()
+    commit(engine, ChangeNotes(engine), [key_of(1)], 4, may_begin=had_notes)
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryEngine, "get", damaged)
+        commit(engine, ChangeNotes(engine), [key_of(2)], 5, may_begin=False)
+    engine.write([mvcc.put_version(key_of(3), 6, b"row")])
+    assert key_of(3) in [mvcc.key_of(key) for key, _ in read(engine, ChangeNotes(engine), 5, 6)]
