@@ -25,6 +25,7 @@ from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History, Place, Wanted
+from shardforge.versions import ClusterVersion
 
 PAGE_BYTES: Final = 4 << 20
 SMALL_BYTES: Final = 2 << 20
@@ -133,6 +134,8 @@ class FileLanding:
 
     def takes(self, attempt: int, size: int) -> bool:
         """Count a page of a restore, and return whether the restore is large enough for a worker by now."""
+        if not self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
+            return False  # a leader of release 0.4.0 would mix the files of a page that comes to two nodes
         came = self._came[attempt] = self._came.get(attempt, 0) + size
         return came > _small_bytes(self._workers)
 

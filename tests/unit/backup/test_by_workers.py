@@ -18,6 +18,8 @@ from shardforge.ids import Timestamp
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk.restored_pages import Blocks, rows_of
 from shardforge.storage import mvcc
+from shardforge.storage.memory import MemoryEngine
+from shardforge.txn.bulk import ingest, pieces
 from shardforge.txn.feeds.history import Wanted
 from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY, run, running_node, session_of
@@ -118,3 +120,40 @@ def test_the_node_takes_no_row_of_a_table(tmp_path: Path, monkeypatch: pytest.Mo
             assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("turns", [0, 60])
+async def test_a_page_may_come_to_two_nodes_at_once(monkeypatch: pytest.MonkeyPatch, turns: int) -> None:
+    """A call is repeated while its first node still works. The two files have the same first key, which names them."""
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 301)
+    monkeypatch.setattr(ingest, "AGAIN_SECONDS", 0.01)
+    async with running_node() as node:
+        session, archive = session_of(node), memory_archive()
+        first, second = LocalCluster(node.instance), LocalCluster(node.instance)
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await run(session, FILL.format(1, 60))
+        await creation.create(first, archive)
+        write, link, made, linked = first.write, MemoryEngine.ingest, [], []
+        read = pieces._read
+
+        def noted_read(path: str, offset: int) -> bytes:
+            made.append(Path(path).read_bytes())
+            return read(path, offset)
+
+        def noted_link(engine: MemoryEngine, parts: list[bytes]) -> None:
+            linked.append(b"".join(parts))
+            assert linked[-1] in made, "pieces of two files were mixed"
+            link(engine, parts)
+
+        async def twice(name: str, data: bytes, position: bytes) -> int:
+            early = asyncio.ensure_future(write(name, data, position))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            return max(await asyncio.gather(early, second.write(name, data, position)))
+
+        monkeypatch.setattr(pieces, "_read", noted_read)
+        monkeypatch.setattr(MemoryEngine, "ingest", noted_link)
+        monkeypatch.setattr(first, "write", twice)
+        await asyncio.wait_for(recovery.restore(first, archive, wanted=BACK), 10)
+        assert linked
+        assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")

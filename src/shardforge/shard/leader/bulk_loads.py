@@ -210,6 +210,14 @@ def _note_repetition(leader: Leader, command: Ingest | Commit) -> None:
             leader.defer(Soil([common_prefix(*keys)]), lambda _: None)  # it shares the fate of the Ingest
 
 
+def _is_name_taken(leader: Leader, txn: TxnId, name: bytes) -> bool:
+    """Whether another transaction is sending a file of that name, as when a restore's page comes to two nodes."""
+    return any(
+        other.sending == name and other.txn != txn and name not in other.linked and other.txn in leader.pending.commits
+        for other in leader.streams.values()
+    )
+
+
 async def order(leader: Leader, call: Order) -> Done:
     """Return when a command is applied. A `Clear` first waits for the pending commits in its spans."""
     command: Any = call.command
@@ -225,6 +233,10 @@ async def order(leader: Leader, call: Order) -> Done:
             raise lost_locks()
         if isinstance(command, (Piece, Ingest)) and command.first in holder.linked:
             return DONE  # a late copy of a piece would stay for ever, and a second Ingest would lack the others
+        if isinstance(command, (Piece, Ingest)):
+            if _is_name_taken(leader, call.txn, command.first):
+                raise serialization_failure()  # the pieces of both would be linked as one file
+            holder.sending = command.first
         if isinstance(command, Ingest):
             holder.linked = (*holder.linked, command.first)
         if isinstance(command, PrepareFile) and command.first not in commit.files:

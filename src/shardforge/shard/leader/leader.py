@@ -97,6 +97,8 @@ class Holder:
         """The step of the last `Stream` that was let through."""
         self.loaded: KeyTable[None] | None = None
         """The keys of its rows that come in files."""
+        self.sending = b""
+        """The name of the file that it is sending, or has sent last."""
         self.linked: tuple[bytes, ...] = ()
         """The first keys of the files whose `Ingest` it has ordered."""
         self.busy = 0

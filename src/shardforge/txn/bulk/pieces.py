@@ -50,7 +50,7 @@ async def order(shard: Shard, txn: TxnId, *commands: Command, step: int = 0) -> 
     """Have commands applied under a transaction's pending commit. Raises: RefusedError, StorageError, 57P03."""
     try:
         refused = None in await ask_all([(shard, Order(command, txn, step)) for command in commands])
-    except TransactionError as error:  # the pending commit is gone
+    except TransactionError as error:  # the pending commit is gone, or another one is sending a file of that name
         raise RefusedError from error
     if refused:
         raise RefusedError
