@@ -79,6 +79,7 @@ DOORS = {
         "sql/types/contrib/vector_metrics.py",
         "sql/vectors/entries.py",
         "sql/vectors/graph.py",
+        "storage/digest.py",
         "storage/rows/key_order.py",
         "storage/sst/pairs.py",
         "storage/rows/rowblocks.py",
