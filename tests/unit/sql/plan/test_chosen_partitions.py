@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import weakref
 from random import Random
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from shardforge.ids import TableId
 from shardforge.sql.catalog import partitioning
 from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning, PartitionMap
+from shardforge.sql.session.plan_cache.outline import PartitionPlans
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from tests.inprocess import failure, run, run_prepared, run_script, running_node, session_of
@@ -90,6 +92,22 @@ async def test_ever_new_lists_end_in_one_plan_with_the_same_answers() -> None:
                 found = await run(session, "SELECT day FROM p WHERE day IN ($1, $2)", (high, low))
                 assert found == [(low,), (high,)]
         assert node.instance.telemetry.plans_made_for["partitions"] < 35
+
+
+async def test_plans_make_room_and_end_with_their_outline() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        assert node.instance is not None
+        node.instance.plans.partitions = PartitionPlans(2)
+        await _create(session, "p", "RANGE", 4)
+        for day in 0, 1, 2, 3, 0:
+            await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (day,))
+        outline = weakref.ref(session.prepare("INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING").outline)
+        assert len(outline().plans) == len(outline().numbers) == 2
+        await _create(session, "p", "RANGE", 5, first=4)
+        await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (4,))
+        assert outline() is None
+        assert await run(session, "SELECT count(*) FROM p") == [(5,)]
 
 
 async def _create(session: Session, table: str, strategy: str, count: int, first: int = 0) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from shardforge.scheduler.waiting import Signal
 from shardforge.sql.catalog.snapshot import StoredRelation
-from shardforge.sql.session.plan_cache.outline import PartitionPlan
+from shardforge.sql.session.plan_cache.outline import PartitionPlans
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import Form
 from shardforge.sql.session.plan_cache.tenants.models import Models
@@ -62,8 +62,8 @@ class PlanCache:
         """By their texts."""
         self.forms: Recent[Form] = Recent(size_max)
         """By their templates."""
-        self.partitions: Recent[PartitionPlan] = Recent(PARTITION_PLANS_FACTOR * size_max)
-        """By their outlines and partitions. They are apart, so that one table's partitions push no other plan out."""
+        self.partitions = PartitionPlans(PARTITION_PLANS_FACTOR * size_max)
+        """The plans of outlines. They are apart, so that one table's partitions push no other plan out."""
         self.commands: Recent[Prepared] = Recent(min(size_max, COMMANDS_MAX))
         """BEGIN, SET and their like. They are apart, so that ever new values and names push no plan out."""
         self.models = Models(size_max)

@@ -60,7 +60,7 @@ def with_partitions(
     if found is None:
         found = _plan(session, prepared, catalog, chosen)
         outline.combinations += _is_combination(chosen)
-        session.instance.plans.partitions.put(_key(outline, chosen), found)
+        session.instance.plans.partitions.put(outline, _key(chosen), found)
     return prepared.with_plan(found, values)
 
 
@@ -75,7 +75,7 @@ def _find(
     """The plan if the cache has it, and the partitions that it should have. None stands for all of them."""
     chosen = _choose(session, outline, catalog, values)
     wanted = None if outline.combinations >= COMBINATIONS_MAX and _is_large_share(catalog, chosen) else chosen
-    found = session.instance.plans.partitions.get(_key(outline, wanted))
+    found = session.instance.plans.partitions.get(outline, _key(wanted))
     return found if found is not None and session.holds(found.dependencies) else None, wanted
 
 
@@ -98,10 +98,10 @@ def _is_large_share(catalog: CatalogSnapshot, chosen: Chosen) -> bool:
     return PLANNING_FACTOR * prod(shares.values()) >= 1
 
 
-def _key(outline: Outline, chosen: Chosen | None) -> object:
+def _key(chosen: Chosen | None) -> object:
     if chosen is None:
-        return outline
-    return outline, *[frozenset([(key, frozenset(kept.items())) for key, kept in part.items()]) for part in chosen]
+        return None
+    return tuple([frozenset([(key, frozenset(kept.items())) for key, kept in part.items()]) for part in chosen])
 
 
 def _plan(session: SessionState, prepared: Prepared, catalog: CatalogSnapshot, chosen: Chosen | None) -> PartitionPlan:
