@@ -36,7 +36,7 @@ def read(path: Path, start: bytes, end: bytes) -> list[Pairs]:
     try:
         return list(pairs_between(copy, start, end, 50))
     finally:
-        copy.engine.close()
+        copy.close()
 
 
 def together(found: list[Pairs]) -> list[Pair]:

@@ -132,7 +132,8 @@ def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, N
     """The versions of some ascending keys."""
     own = keys[bisect_left(keys, copy.start) : bisect_left(keys, copy.end)]
     if own:
-        with closing(open_copy(Path(copy.path)).engine) as engine:
+        with closing(open_copy(Path(copy.path))) as opened:
+            engine = opened.engine
             versions = chain.from_iterable(engine.scan(*mvcc.versions_of(key, prefix_end(key))) for key in own)
             while pairs := list(islice(versions, BLOCK_ROWS)):
                 yield pairs_of(pairs)
@@ -141,8 +142,7 @@ def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, N
 def _of_engine(
     copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace | None = None
 ) -> Generator[Pairs, None, None]:
-    opened = open_copy(Path(copy.path))
-    with closing(opened.engine):
+    with closing(open_copy(Path(copy.path))) as opened:
         for start, end in spans:
             low, high = mvcc.versions_of(max(start, copy.start), min(end, copy.end))
             if low >= high:

@@ -339,6 +339,11 @@ class Workers:
         """How many one statement may have now: others find some too. In place it is the same on every machine."""
         return min(2 if self.in_place else CORES, max(self._most - self._count + 1, 0) // 2)
 
+    @property
+    def is_warm(self) -> bool:
+        """Whether a worker waits for a job."""
+        return bool(self._idle)
+
     def is_worth(self, rows: int, start_rows: int) -> bool:
         """Whether a worker should do a job of so many rows, if its start costs as much as `start_rows` without one.
 
@@ -347,7 +352,7 @@ class Workers:
         now = asyncio.get_running_loop().time()
         self._forgone = rows + (self._forgone if now - self._forgone_at < IDLE_SECONDS else 0)
         self._forgone_at = now
-        if not self._idle and self._forgone < start_rows:
+        if not self.is_warm and self._forgone < start_rows:
             return False
         self._forgone = 0
         return True

@@ -10,7 +10,7 @@ from shardforge.storage.memory import CHECKPOINT_NAME, MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.large_values import STUBS, STUBS_END
 from shardforge.storage.rocksdb.memory import SharedMemory
-from shardforge.storage.rocksdb.options import files_of
+from shardforge.storage.rocksdb.options import live_files, read_only, until
 
 _CACHE_BYTES: Final = 8 << 20
 """Data that is read once needs no cache, except for the files' indexes."""
@@ -26,19 +26,45 @@ class CopiedFile(NamedTuple):
     """No key in it is larger."""
 
 
-class Copy(NamedTuple):
-    """An engine that nobody writes to."""
+class Copy:
+    """An engine that nobody writes to. It is opened only when it is asked, which takes as long as a small job."""
 
-    engine: Engine
-    files: list[CopiedFile] | None
-    """The files that together hold all pairs as they are; None: only the engine knows."""
+    def __init__(self, path: Path, files: list[CopiedFile] | None) -> None:
+        self.files = files
+        """The files that together hold all pairs as they are; None: only the engine knows."""
+        self._path = path
+        self._engine: Engine | None = None
+
+    @property
+    def engine(self) -> Engine:
+        """The engine, which stays open until `close`."""
+        if self._engine is None:
+            if (self._path / CHECKPOINT_NAME).exists():
+                self._engine = MemoryEngine.from_checkpoint(self._path)
+            else:  # as if it were damaged, it rewrites no files: that takes longer than to read them
+                self._engine = RocksEngine(self._path, SharedMemory(_CACHE_BYTES, _WRITE_BYTES), damaged=True)
+        return self._engine
+
+    def close(self) -> None:
+        """Close the engine, if it was opened."""
+        if self._engine is not None:
+            self._engine.close()
 
 
 def open_copy(path: Path) -> Copy:
     """The engine whose copy is in a folder."""
-    if (path / CHECKPOINT_NAME).exists():
-        return Copy(MemoryEngine.from_checkpoint(path), None)
-    # As if it were damaged, it rewrites no files: that takes longer than to read them.
-    engine = RocksEngine(path, SharedMemory(_CACHE_BYTES, _WRITE_BYTES), damaged=True)
-    is_whole = engine.first_stub(STUBS, STUBS_END) is None
-    return Copy(engine, [CopiedFile(*file) for file in files_of(path)] if is_whole else None)
+    return Copy(path, None if (path / CHECKPOINT_NAME).exists() else _whole_files(path))
+
+
+def _whole_files(folder: Path) -> list[CopiedFile] | None:
+    """The data files of a database that nobody writes to; None if they have stubs in the place of large values."""
+    try:
+        with read_only(folder) as database:
+            stubs = database.iter(until(STUBS_END))
+            stubs.seek(STUBS)
+            stubs.status()
+            has_stubs = stubs.valid()
+            del stubs  # it would keep the database open
+            return None if has_stubs else [CopiedFile(*file) for file in live_files(database, folder)]
+    except Exception:  # noqa: BLE001 - rocksdict has no class for them. The engine says what is wrong, when it is asked
+        return None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
@@ -132,16 +133,22 @@ def make_manifest(folder: Path) -> list[str]:
     return sorted(before & {file.name for file in folder.glob("lost/*.sst")})
 
 
+def read_only(folder: Path) -> closing[rocksdict.Rdict]:
+    """Open a database that nobody writes to. With a limit of open files, RocksDB does not open them all at once."""
+    options = rocksdict.Options(raw_mode=True)
+    options.set_max_open_files(32)
+    return closing(rocksdict.Rdict(str(folder), options, {"default": options}, rocksdict.AccessType.read_only()))
+
+
 def files_of(folder: Path) -> list[tuple[Path, bytes, bytes]]:
     """The data files of a database that nobody writes to, with the first and the last key of each."""
-    options = rocksdict.Options(raw_mode=True)
-    database = rocksdict.Rdict(str(folder), options, {"default": options}, rocksdict.AccessType.read_only())
-    try:
-        return [
-            (folder / file["name"].lstrip("/"), file["start_key"], file["end_key"]) for file in database.live_files()
-        ]
-    finally:
-        database.close()
+    with read_only(folder) as database:
+        return live_files(database, folder)
+
+
+def live_files(database: rocksdict.Rdict, folder: Path) -> list[tuple[Path, bytes, bytes]]:
+    """The same of a database that is open."""
+    return [(folder / file["name"].lstrip("/"), file["start_key"], file["end_key"]) for file in database.live_files()]
 
 
 def until(end: bytes) -> rocksdict.ReadOptions:

@@ -125,6 +125,21 @@ def rows_before_asking() -> int:
     return ROWS_MIN // 200
 
 
+async def rows_in(ddl: Ddl, table: Table, *, least: int, enough: int) -> int:
+    """About how many rows a table has, or at least `enough`.
+
+    A sample costs as much as a small index. So the statistics are believed if they say `least` rows or more, and the
+    table is within one shard: then it does little harm if they are old.
+    """
+    known, coordinator = int(ddl.catalog.statistics.rows_of(table)), ddl.store.coordinator
+    if (
+        known >= max(least, WARM_ROWS_MIN)
+        and len(by_shard(coordinator, IndexSpace(table, table.indexes[0]).whole())) == 1
+    ):
+        return known
+    return await estimated_rows(coordinator, table, enough=enough) or 0
+
+
 async def parts_of(
     ddl: Ddl, workers: Workers, table: Table, *, workers_max: int, indexes: Sequence[Index] = ()
 ) -> tuple[int, list[list[Bounds]]]:
@@ -133,7 +148,8 @@ async def parts_of(
     There are no spans where the rows are better taken one by one. `indexes` are those that are written.
     """
     workers_max = max(workers_max, 1)
-    rows = await estimated_rows(ddl.store.coordinator, table, enough=ROWS_A_WORKER * workers_max) or 0
+    least = WARM_ROWS_MIN if workers.is_warm else ROWS_MIN
+    rows = await rows_in(ddl, table, least=least, enough=ROWS_A_WORKER * workers_max)
     weight = rows * (TERMS_A_ROW if any(index.inverted for index in indexes) else 1)
     if weight < min(ROWS_MIN, WARM_ROWS_MIN) or not workers.is_worth(weight, ROWS_MIN):
         return rows, []

@@ -17,11 +17,11 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.formulas import Belongs, Holds, Row, formula_of, typed_columns, widener
 from shardforge.sql.bulk.messages import READS_A_SEEK, CheckRequest, Formula, Refers, Suspects, settings_of
-from shardforge.sql.bulk.sources import engine_copies, estimated_rows
+from shardforge.sql.bulk.sources import engine_copies
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
-from shardforge.sql.ddl.backfill.by_workers import await_commits, has_own_writes, parts_of, together
+from shardforge.sql.ddl.backfill.by_workers import await_commits, has_own_writes, parts_of, rows_in, together
 from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.plan.table_changes import Referenced
@@ -97,7 +97,7 @@ async def _refers(ddl: Ddl, table: Table, rule: Referenced, rows: int, timestamp
     spans = IndexSpace(target, index).whole()
     if not _has_same_keys(table, rule) or has_own_writes(ddl, spans):
         return Refers(key, target, index)
-    theirs = await estimated_rows(coordinator, target, enough=rows * READS_A_SEEK) or 0
+    theirs = await rows_in(ddl, target, least=TARGET_ROWS_MIN, enough=rows * READS_A_SEEK)
     is_here = all(coordinator.client.host.find(shard.id) is not None for shard in by_shard(coordinator, spans))
     is_vast = theirs >= rows * READS_A_SEEK  # then the estimate has stopped, and few of the keys are wanted
     if theirs < TARGET_ROWS_MIN or (is_vast and not is_here):
