@@ -187,6 +187,16 @@ class Copying(_Job):
         """Take rows until the run is full, the node is asked, or a moment has passed. `answers`: to what was asked."""
         return self._steps.send(answers)
 
+    def entry_of(self, twice: Sequence[int], *others: Sequence[Seen]) -> tuple[bytes, bytes]:
+        """The key that the job's one index has twice, and the key of a row with it unless its run has been cleared."""
+        [runs] = self._runs
+        key = runs.seen.key_of(Twice(*twice), [seen for [seen] in others])
+        return key, runs.value_of(key)
+
+    def entries(self) -> int:
+        """How many entries the sorted runs have had."""
+        return sum(runs.seen.count for runs in self._runs)
+
     def _gathering(self, rows: Generator[SeenRows, None, None]) -> Generator[Progress, Any, None]:
         with closing(rows):
             until = ROWS_AT_ONCE

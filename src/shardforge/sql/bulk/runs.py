@@ -74,6 +74,14 @@ class Runs:
     def run(self, run: tuple[pa.Array, pa.Array]) -> None:
         self._keys, self._values = [run[0]], [run[1]]
 
+    def value_of(self, key: bytes) -> bytes:
+        """What a key holds in a run that has ended; b"" if it is not there."""
+        if not self.size:
+            return b""
+        keys, values = self.run
+        place = pc.index(keys, key).as_py()
+        return b"" if place < 0 else bytes(values[place].as_py())
+
     def _uniques(self) -> Mask | None:
         """Which of the gathered rows have a key that must not come again."""
         if all(mask is None for mask in self._unique):

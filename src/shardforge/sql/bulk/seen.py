@@ -75,6 +75,19 @@ class SeenKeys:
             found = [twice for part in range(parts) if (twice := _twice_in(hashes, part, parts)) is not None]
         return min(found, key=lambda twice: twice.second, default=None)
 
+    @property
+    def count(self) -> int:
+        """How many keys have come, whether they must be there once or not."""
+        return self._rows
+
+    def key_of(self, twice: Twice, others: Sequence[Seen] = ()) -> bytes:
+        """The key that `twice` has found; b"" if only the hashes of two keys were equal."""
+        found: list[bytes] = []
+        for path, ranges, _ in (self.told(), *others):
+            for keys, rows in _stored(path) if ranges else ():
+                found += keys.filter(pa.array(np.isin(rows, twice))).to_pylist()
+        return next((key for key in found if found.count(key) > 1), b"")
+
 
 def _apart(ranges: Iterable[tuple[bytes, bytes]]) -> bool:
     """Whether no two of the ranges, ends included, overlap."""

@@ -11,6 +11,7 @@ import gc
 import importlib
 import logging
 import os
+import select
 import shutil
 import struct
 import subprocess
@@ -52,6 +53,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 IDLE_SECONDS: Final = 60.0
+TRIM_SECONDS: Final = 1.0
+"""After so long without a job, a process gives back the memory that it has freed."""
 CORES: Final = max(2, core_count())
 WORKERS_MAX: Final = 2 * CORES
 """Jobs beyond that are refused, and done row by row."""
@@ -120,6 +123,11 @@ class InPlace:
 
     def __init__(self) -> None:
         self._job: Any = None
+
+    @property
+    def has_job(self) -> bool:
+        """Whether a job has begun and not ended."""
+        return self._job is not None
 
     def begin(self, request: Request) -> None:
         """Make the job in this process."""
@@ -239,13 +247,15 @@ def serve() -> None:
                 found = None
             elif method == "end":
                 found = worker.end()  # type: ignore[func-returns-value]
-                trim()  # it may wait for a minute, while the node needs the memory
             else:
                 found = worker.call(method, arguments, None)
             answer = b"+" + msgspec.msgpack.encode(found)
         except Exception as error:  # noqa: BLE001 - the node is told
             answer = b"-" + f"{type(error).__name__}: {error}".encode()
         _write(target, answer)
+        # It may wait for a minute, while the node needs the memory. A job that follows at once needs it again.
+        if not worker.has_job and not select.select([source], [], [], TRIM_SECONDS)[0]:
+            trim()
 
 
 class Work:

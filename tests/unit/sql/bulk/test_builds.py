@@ -100,6 +100,7 @@ INDEXES = {
     "INDEX {} ON t (lower(name) DESC, a, (price * 2))": False,
     "UNIQUE INDEX {} ON t ((doc ->> 'c'), (at AT TIME ZONE 'UTC'))": False,
     "INDEX {} ON t ((100 / a)) WHERE a <> 0 AND doc @> '{{\"k\": 2}}'": False,
+    "UNIQUE INDEX {} ON t (a) WHERE id < 50": False,
     "INDEX {} ON t (a) WHERE late > 5": False,
     "INDEX {} ON t (name COLLATE loose, (a > 5), (ARRAY[a]), (md5(name)::uuid))": False,
     "INDEX {} ON t USING gin (to_tsvector('english', name), tags) WHERE m = 'glad'": False,
@@ -213,3 +214,16 @@ async def test_a_transaction_s_own_writes_count(monkeypatch: pytest.MonkeyPatch)
             await run(session, change)
             assert (await failure(session, "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent")).sqlstate == "23503"
             await run(session, "ROLLBACK")
+
+
+@pytest.mark.parametrize("second", [2, 101])
+async def test_a_duplicate_is_shown_without_reading_the_table(monkeypatch: pytest.MonkeyPatch, second: int) -> None:
+    counts = Counts(monkeypatch)
+    monkeypatch.setattr(jobs, "RUN_BYTES", 100)
+    use_workers(monkeypatch, True)
+    async with filled() as session:
+        text = f"CREATE UNIQUE INDEX {{}} ON t ((CASE id WHEN {second} THEN 1 ELSE id END)) WHERE id <> 3"
+        counts.rows = 0
+        assert (await failure(session, text.format(""))).detail.endswith("=(1) is duplicated.")
+        assert counts.rows == 0
+        assert (await failure(session, text.format("CONCURRENTLY"))).sqlstate == "23505"

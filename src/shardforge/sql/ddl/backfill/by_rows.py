@@ -193,8 +193,8 @@ async def _write_entries(ddl: Ddl, table: Table, index: Index, writer: BulkWrite
                         if writer.add(found.key, row_key, unique=index.unique):
                             await writer.flush()
             await writer.verify()
-    except DuplicateKeyError:
-        raise await _found_twice(ddl, table, entries) from None
+    except DuplicateKeyError as error:
+        raise await _found_twice(ddl, table, entries, error) from None
 
 
 def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
@@ -222,9 +222,15 @@ async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
             seen.add(key)
 
 
-async def _found_twice(ddl: Ddl, table: Table, entries: IndexWriter) -> QueryError:
-    """The error for two rows with the same entry: look for them again, to show its values."""
+async def _found_twice(ddl: Ddl, table: Table, entries: IndexWriter, error: DuplicateKeyError) -> QueryError:
+    """The error for two rows with the same entry. To show its values, one is read, or both are looked for again."""
     context = ddl.ctx.execution
+    if error.key:
+        transaction = _newest(ddl)
+        row_key = error.row_key or await transaction.get(error.key)
+        stored = row_key and await transaction.get(row_key)
+        if stored:
+            return duplicate(ddl, table, entries.index, entries.values(row_codec(table).decode(stored), context))
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:

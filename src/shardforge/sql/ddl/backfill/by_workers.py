@@ -95,8 +95,8 @@ async def copy_by_files(
             return False  # what was written stays behind the marker of the statement, which fails
         (first, _, _), *others = jobs
         seen = [await work.call("seen", kind=list[Seen]) for work, _, _ in others]
-        if await first.call("twice", *seen, kind=Twice | None) is not None:
-            raise DuplicateKeyError
+        if (twice := await first.call("twice", *seen, kind=Twice | None)) is not None:
+            raise await copier.duplicate(first, twice, *seen)
     if numbered:
         await ddl.store.row_numbers.continue_rowids_after(new.storage_id, copier.rows)
     return True
@@ -189,7 +189,15 @@ async def are_distinct(ddl: Ddl, table: Table, index: Index) -> bool:
         return False
     unique = replace(index, unique=True)
     indexes = tuple(unique if one.id == index.id else one for one in table.indexes)
-    questions = Questions(ddl, replace(table, indexes=indexes), (index.number,))
+    return await _distinct_entries(ddl, workers, (replace(table, indexes=indexes), unique), timestamp) is not None
+
+
+async def _distinct_entries(
+    ddl: Ddl, workers: Workers, target: tuple[Table, Index], timestamp: Timestamp
+) -> int | None:
+    """How many entries the rows of a timestamp need in a unique index; None if two are the same. It writes none."""
+    table, index = target
+    questions, spans = Questions(ddl, table, (index.number,)), IndexSpace(table, table.indexes[0]).whole()
     async with await workers.take() as work:
         copies = await engine_copies(ddl.store.coordinator, table, spans, timestamp, work)
         await questions.begin(work, copies, table, spans, timestamp)
@@ -199,7 +207,10 @@ async def are_distinct(ddl: Ddl, table: Table, index: Index) -> bool:
             if found.full or found.done:
                 await work.call("sort", kind=Sorted)
                 await work.call("clear")
-        return await work.call("twice", kind=Twice | None) is None
+        if await work.call("twice", kind=Twice | None) is not None:
+            return None
+        count: int = await work.call("entries", kind=int)
+        return count
 
 
 async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:
@@ -213,8 +224,6 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
         return False
     if _calls_users_code([index]):  # it may take any time, and a run holds up those who read versions by their time
         return False
-    if index.unique and index.predicate is not None:  # it has fewer entries than the table has rows
-        return False
     if index.unique and table.sharding.kind == "colocated":  # whose entries cannot be counted quickly
         return False
     _, parts = await parts_of(ddl, workers, table, workers_max=workers.spare, indexes=[index])
@@ -224,7 +233,7 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
         await together([_fill(ddl, workers, (table, index), part, progress) for part in parts])
     except DuplicateKeyError:
         return False
-    return not index.unique or await _all_have_entries(ddl, table, index)
+    return not index.unique or await _all_have_entries(ddl, workers, table, index)
 
 
 async def _fill(
@@ -274,7 +283,7 @@ async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
     return sum([len(chunk) async for chunk in reading.scan_index(space)])  # its spans hold other tables too
 
 
-async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
+async def _all_have_entries(ddl: Ddl, workers: Workers, table: Table, index: Index) -> bool:
     """Whether a unique index that others keep up has an entry for each row: of two rows with one key, one has none.
 
     Who looked for a key before its entry was there may not have committed yet, and so is waited for.
@@ -282,10 +291,13 @@ async def _all_have_entries(ddl: Ddl, table: Table, index: Index) -> bool:
     await ddl.outlast_writers(table)
     reading = ddl.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
     try:
-        rows, entries = [await _count_entries(reading, IndexSpace(table, one)) for one in (table.indexes[0], index)]
+        if index.predicate is None:
+            rows: int | None = await _count_entries(reading, IndexSpace(table, table.indexes[0]))
+        else:
+            rows = await _distinct_entries(ddl, workers, (table, index), await reading.read_timestamp())
+        return rows == await _count_entries(reading, IndexSpace(table, index))
     finally:
         await reading.rollback()
-    return rows == entries
 
 
 class _Copier:
@@ -313,6 +325,12 @@ class _Copier:
                 self._progress.rows = self.rows
             if found.doubtful:
                 return False
-            if (found.full or found.done) and found.rows and await self._writer.link(work) is not None:
-                raise DuplicateKeyError
+            if (found.full or found.done) and found.rows and (twice := await self._writer.link(work)) is not None:
+                raise await self.duplicate(work, twice)
         return True
+
+    async def duplicate(self, work: Work, twice: Twice, *others: list[Seen]) -> DuplicateKeyError:
+        """The error for a key that a worker has met twice. It names the entry, if one index is written."""
+        if len(self._questions.numbers) != 1:
+            return DuplicateKeyError()
+        return DuplicateKeyError(*await work.call("entry_of", twice, *others, kind=tuple[bytes, bytes]))

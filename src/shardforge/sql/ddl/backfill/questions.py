@@ -29,7 +29,7 @@ class Questions:
 
     def __init__(self, ddl: Ddl, table: Table, numbers: tuple[int, ...]) -> None:
         """`numbers`: the key numbers of the indexes; none: all, the rows included."""
-        self._numbers = numbers
+        self.numbers = numbers
         self._ddl = ddl
         self._table = table
         self._computed: dict[int, tuple[Index, Indexed]] = {}
@@ -49,7 +49,7 @@ class Questions:
         """Tell a worker to make the entries of the rows that `old` has in some spans."""
         context = self._ddl.ctx.execution.eval
         settings = settings_of(context.settings, context.statement_us)
-        table, numbers, folder = self._table, self._numbers, str(work.folder)
+        table, numbers, folder = self._table, self.numbers, str(work.folder)
         await work.begin(
             CopyRequest(
                 copies, old, table, numbers, tuple(spans), timestamp, folder, work.plain, self._formulas, settings

@@ -34,6 +34,12 @@ BATCH: Final = 2000
 class DuplicateKeyError(Exception):
     """Two rows have the same unique key."""
 
+    def __init__(self, key: bytes = b"", row_key: bytes = b"") -> None:
+        """The entry's key, if it is known; and the key of one of the rows, unless the stored entry has it."""
+        super().__init__()
+        self.key = key
+        self.row_key = row_key
+
 
 class BulkWriter:
     """Writes (key, value) pairs that are new, under one marker."""
