@@ -28,9 +28,9 @@ from shardforge.shard.calls.messages import (
 )
 from shardforge.shard.state.command import Commit, Ingest, Piece, PrepareFile
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sql.bulk import encoding, jobs, sources
+from shardforge.sql.bulk import checking, encoding, jobs, sources
 from shardforge.sql.copy import bulk
-from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.ddl.backfill import by_workers, checks
 from shardforge.sql.session.session import Session
 from shardforge.txn.bulk import pieces
 from shardforge.txn.feeds import history
@@ -194,6 +194,46 @@ async def test_an_index_is_built_from_files(
     found = await client.rows(f"SELECT id FROM t WHERE n IN ({', '.join(map(str, range(-ROWS, ROWS)))}) ORDER BY id")
     assert found == [(row,) for row in range(1, ROWS + 1)]
     await check_rows(cluster)
+
+
+async def validated_beside_a_writer(cluster: Cluster) -> list[str]:
+    """How VALIDATE ends at a node without replicas: with a parent missing, and while a writer removes a family."""
+    client, writer = await cluster.session(BARE), await cluster.session(1)
+    await writer.run(
+        FILL,
+        "CREATE TABLE parent AS SELECT n FROM t",
+        "ALTER TABLE parent ADD PRIMARY KEY (n)",
+        f"DELETE FROM parent WHERE n = -{ROWS}",
+        "ALTER TABLE t ADD CONSTRAINT k FOREIGN KEY (n) REFERENCES parent ON DELETE CASCADE NOT VALID",
+    )
+    dangling = await client.outcome("ALTER TABLE t VALIDATE CONSTRAINT k")
+    if dangling == "ok":
+        return [dangling]
+    await writer.run(f"INSERT INTO parent VALUES (-{ROWS})")
+    held, validating = held_at(cluster, ReadPortion), client.start("ALTER TABLE t VALIDATE CONSTRAINT k")
+    await held.caught()
+    await writer.run(f"DELETE FROM parent WHERE n = -{ROWS - 1}")
+    await crash_at(cluster, held)
+    return [dangling, await validating]
+
+
+@given_by(on_four_nodes)
+async def test_a_foreign_key_is_validated_from_files_at_one_moment(
+    cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "TARGET_ROWS_MIN", 1)
+    assert await validated_beside_a_writer(cluster) == ["23503", "ok"]
+
+
+@pytest.mark.mutant
+@pytest.mark.interpreted
+@given_by(on_four_nodes)
+async def test_a_worker_that_finds_deleted_parents_is_noticed(
+    cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "TARGET_ROWS_MIN", 1)
+    monkeypatch.setattr(checking, "present", lambda *_: True)
+    assert await validated_beside_a_writer(cluster) == ["ok"]
 
 
 @given_by(on_four_nodes)

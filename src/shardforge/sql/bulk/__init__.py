@@ -1,11 +1,13 @@
 """This package makes files for the storage engine from whole columns of rows, in worker processes.
 
     lines     cuts what a client sends in a COPY into blocks
-    texts     reads a block as columns, and refuses what PostgreSQL may read otherwise
+    texts     reads a block as columns, and refuses what PostgreSQL may read otherwise; `documents` reads jsonb
     tuples    does the same for the binary format, whose fields `framing` finds
     entries   makes the keys of many rows in an index
     runs      writes sorted files of versions; `seen` finds a unique key that is there twice
     jobs      loads rows, or copies stored rows into other indexes or another layout
+    checking  tests a constraint on stored rows
+    formulas  carries expressions to a worker; `evaluation` computes them there, for the `distinct` rows of a block
     columns   reads stored rows as Arrow columns, for the columnar copy
     sources   copies engines, or fetches pages from other nodes; `stored` reads both in the worker
     amounts   asks the leaders of shards how many rows and bytes they have
@@ -15,5 +17,5 @@
 The callers (`copy.bulk`, `ddl.backfill.by_workers`) give a job to a worker, and send the files that come back
 through the logs of the shards (`txn.bulk.ingest`).
 
-Invariant: with worker processes, the event loop does no work for each row.
+Invariant: with worker processes, the event loop works only for rows whose expressions need a session.
 """

@@ -18,7 +18,7 @@ from shardforge.sql.bulk.entries import EntryMaker
 from shardforge.sql.bulk.messages import CheckRequest, Suspects
 from shardforge.sql.bulk.stored import blocks_of, portions, present, stored_rows
 from shardforge.sql.catalog.missing import missing_values
-from shardforge.storage.rows.rowblocks import BlockReader, Column, no_rows
+from shardforge.storage.rows.rowblocks import BlockReader, Column, Mask, no_rows
 
 ROWS_AT_ONCE: Final = 1 << 16
 """Expressions are evaluated for so many rows together."""
@@ -76,7 +76,7 @@ def _dangling(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[li
     assert refers is not None, "the constraint is a foreign key"
     firsts, _ = distinct(list(block.values()))
     nulls = np.array([no_rows(len(firsts)) if c.nulls is None else c.nulls[firsts] for c in block.values()])
-    cleared = nulls.all(axis=0) if refers.key.match_full else nulls.any(axis=0)
+    cleared: Mask = nulls.sum(axis=0) >= (len(block) if refers.key.match_full else 1)
     complete = np.flatnonzero(~nulls.any(axis=0))
     if refers.copies and len(complete):
         pairs = zip(refers.key.columns, refers.key.target_columns, strict=True)

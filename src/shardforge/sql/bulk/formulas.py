@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bulk.messages import Formula
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Index, PartitionBound, Partitioning, Table
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Index, Table
+from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.execute.expressions import Layout, compile_expression
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Jsonb

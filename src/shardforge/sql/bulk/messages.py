@@ -31,8 +31,8 @@ class Settings(msgspec.Struct):
     statement_us: int = 0
 
 
-def settings_of(settings: TypeSettings, statement_us: int = 0) -> Settings:
-    """What a worker is told of a session's settings."""
+def settings_of(settings: TypeSettings, transaction_us: int | None, statement_us: int = 0) -> Settings:
+    """What a worker is told of a session's settings and times."""
     return Settings(
         settings.timezone,
         settings.datestyle,
@@ -40,7 +40,7 @@ def settings_of(settings: TypeSettings, statement_us: int = 0) -> Settings:
         settings.extra_float_digits,
         settings.bytea_output,
         settings.client_encoding,
-        settings.transaction_us,
+        transaction_us,
         statement_us,
     )
 

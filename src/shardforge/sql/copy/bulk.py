@@ -421,6 +421,6 @@ def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, 
         constants,
         TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end, form.binary),
         header,
-        settings_of(settings),
+        settings_of(settings, settings.transaction_us),
         enums,
     )

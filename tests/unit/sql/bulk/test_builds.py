@@ -123,6 +123,7 @@ async def test_workers_make_the_entries_that_rows_get(monkeypatch: pytest.Monkey
                 await run(session, "CREATE " + text.format(how))
                 assert await entries(session) == wanted, text
                 assert (counts.rows > 0, counts.files > 0) == (needs_session, bool(wanted)), text
+        await run(session, "ALTER TABLE t ADD CHECK (id * 2 > 0)")
         counts.files = 0
         await run(session, "ALTER TABLE t ALTER id TYPE bigint")
         assert counts.files
@@ -131,7 +132,7 @@ async def test_workers_make_the_entries_that_rows_get(monkeypatch: pytest.Monkey
 
 KEPT = [
     "ALTER TABLE t ADD CHECK (price >= 0 AND a < 50)",
-    "ALTER TABLE t ADD CHECK (at < now() + interval '100 years' AND at > '2019-01-01'::date)",
+    "ALTER TABLE t ADD CHECK (at < now() AND at > '2019-01-01'::date)",
     "ALTER TABLE t ADD CHECK (true)",
     "ALTER TABLE t ALTER name SET NOT NULL",
     "ALTER TABLE t ALTER late SET NOT NULL",
@@ -149,6 +150,7 @@ KEPT = [
 async def test_the_node_reads_one_batch_of_rows_for_a_constraint(monkeypatch: pytest.MonkeyPatch, rows: int) -> None:
     counts = Counts(monkeypatch)
     monkeypatch.setattr(by_rows, "ROWS_A_TURN", 10)
+    monkeypatch.setattr(stored, "READS_A_SEEK", 0 if rows == ROWS else 50)  # referenced keys are sought, or all read
     use_workers(monkeypatch, True)
     async with filled(rows) as session:
         for text in KEPT:
@@ -163,6 +165,7 @@ BROKEN = [
     "ALTER TABLE t ADD CHECK (twice(id) <> 200)",
     "ALTER TABLE t ADD CHECK (m::text || id <> 'sad100')",
     "ALTER TABLE t ADD CHECK (id::text <> current_setting('extra_float_digits') || '00')",
+    "ALTER TABLE t ADD CHECK (id <> 100 OR at > now())",
     "ALTER TABLE t ALTER doc SET NOT NULL",
     "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent",
     "ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES parent (n)",

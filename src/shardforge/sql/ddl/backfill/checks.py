@@ -60,7 +60,8 @@ async def verify_by_files(ddl: Ddl, checked: Checked, rule: Rule, test: Test) ->
         return False
     formula, not_null = _formula(checked.typed, rule)
     context = ddl.ctx.execution.eval
-    settings, widened = settings_of(context.settings, context.statement_us), widener(checked.typed, formula.columns)
+    settings = settings_of(context.settings, context.transaction_us, context.statement_us)
+    widened = widener(checked.typed, formula.columns)
     async with AsyncExitStack() as stack:
         jobs: list[Work] = []
         refers = None

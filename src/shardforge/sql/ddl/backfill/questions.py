@@ -48,7 +48,7 @@ class Questions:
     ) -> None:
         """Tell a worker to make the entries of the rows that `old` has in some spans."""
         context = self._ddl.ctx.execution.eval
-        settings = settings_of(context.settings, context.statement_us)
+        settings = settings_of(context.settings, context.transaction_us, context.statement_us)
         table, numbers, folder = self._table, self.numbers, str(work.folder)
         await work.begin(
             CopyRequest(
