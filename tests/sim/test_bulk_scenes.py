@@ -30,7 +30,7 @@ from shardforge.shard.state.command import Commit, Ingest, Piece, PrepareFile
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import checking, encoding, jobs, sources
 from shardforge.sql.copy import bulk
-from shardforge.sql.ddl.backfill import by_workers, checks
+from shardforge.sql.ddl.backfill import by_rows, by_workers, checks
 from shardforge.sql.session.session import Session
 from shardforge.txn.bulk import pieces
 from shardforge.txn.feeds import history
@@ -196,8 +196,10 @@ async def test_an_index_is_built_from_files(
     await check_rows(cluster)
 
 
-async def validated_beside_a_writer(cluster: Cluster) -> list[str]:
+async def validated_beside_a_writer(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """How VALIDATE ends at a node without replicas: with a parent missing, and while a writer removes a family."""
+    monkeypatch.setattr(checks, "TARGET_ROWS_MIN", 1)
+    monkeypatch.setattr(by_rows, "ROWS_A_TURN", 1)  # else the node's own first batch has the dangling row
     client, writer = await cluster.session(BARE), await cluster.session(1)
     await writer.run(
         FILL,
@@ -221,8 +223,7 @@ async def validated_beside_a_writer(cluster: Cluster) -> list[str]:
 async def test_a_foreign_key_is_validated_from_files_at_one_moment(
     cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checks, "TARGET_ROWS_MIN", 1)
-    assert await validated_beside_a_writer(cluster) == ["23503", "ok"]
+    assert await validated_beside_a_writer(cluster, monkeypatch) == ["23503", "ok"]
 
 
 @pytest.mark.mutant
@@ -231,9 +232,8 @@ async def test_a_foreign_key_is_validated_from_files_at_one_moment(
 async def test_a_worker_that_finds_deleted_parents_is_noticed(
     cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checks, "TARGET_ROWS_MIN", 1)
     monkeypatch.setattr(checking, "present", lambda *_: True)
-    assert await validated_beside_a_writer(cluster) == ["ok"]
+    assert await validated_beside_a_writer(cluster, monkeypatch) == ["ok"]
 
 
 @given_by(on_four_nodes)

@@ -59,7 +59,7 @@ def _pages(request: PagesRequest) -> Generator[Packed, None, None]:
     opened, decided = open_copy(Path(request.path)), request.decided
     found: list[tuple[pa.Array, pa.Array]] = []
     room = request.page_bytes
-    with closing(opened.engine):
+    with closing(opened):
         for pairs in pairs_between(opened, request.start, request.end, ASKED_AT_ONCE):
             sizes = np.cumsum(pairs.values.ends - pairs.values.starts + pairs.keys.nbytes // len(pairs.keys))
             at = before = 0

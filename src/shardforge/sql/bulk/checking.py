@@ -17,6 +17,7 @@ from shardforge.sql.bulk.distinct import distinct
 from shardforge.sql.bulk.entries import EntryMaker
 from shardforge.sql.bulk.messages import CheckRequest, Suspects
 from shardforge.sql.bulk.stored import blocks_of, portions, present, stored_rows
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.storage.rows.rowblocks import BlockReader, Column, Mask, no_rows
 
@@ -82,5 +83,6 @@ def _dangling(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[li
         pairs = zip(refers.key.columns, refers.key.target_columns, strict=True)
         sought = {theirs: Column(block[own].taken(firsts[complete]).values) for own, theirs in pairs}
         keys = EntryMaker(refers.target, refers.index).keys(sought, len(complete))[0]
-        cleared[complete] = present(keys, refers.copies, refers.spans, request.timestamp, refers.rows)
+        space = IndexSpace(refers.target, refers.index)
+        cleared[complete] = present(keys, refers.copies, space, request.timestamp, refers.rows)
     return portions({at: column.taken(firsts[~cleared]) for at, column in block.items()}, request.formula.columns)

@@ -196,7 +196,6 @@ class Refers(msgspec.Struct, frozen=True):
     index: Index
     copies: tuple[ShardCopy, ...] = ()
     """Copies of the index's entries. Without them, the node looks up each distinct key."""
-    spans: tuple[tuple[bytes, bytes], ...] = ()
     rows: int = 0
     """About how many entries there are."""
 

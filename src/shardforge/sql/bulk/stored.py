@@ -96,10 +96,10 @@ def portions(block: Mapping[int, Column], columns: Sequence[tuple[int, int]]) ->
             yield rows[start : start + PORTION_ROWS].to_pylist()
 
 
-def present(keys: pa.Array, copies: Sequence[ShardCopy], spans: Sequence[Bounds], timestamp: int, stored: int) -> Mask:
-    """Which of some distinct keys a reader at a timestamp finds, in spans that have about `stored` keys.
+def present(keys: pa.Array, copies: Sequence[ShardCopy], space: IndexSpace, timestamp: int, stored: int) -> Mask:
+    """Which of some distinct keys a reader at a timestamp finds, in an index that has about `stored` keys.
 
-    The spans are read whole, unless it is quicker to seek each key.
+    The index is read whole, unless it is quicker to seek each key.
     """
     sought = sorted(keys.to_pylist()) if len(keys) * READS_A_SEEK < stored else None
     found = no_rows(len(keys))
@@ -107,7 +107,7 @@ def present(keys: pa.Array, copies: Sequence[ShardCopy], spans: Sequence[Bounds]
         if not Path(copy.path).is_dir():
             source = _of_pages(copy)
         else:
-            source = _of_engine(copy, spans) if sought is None else _of_keys(copy, sought)
+            source = _of_engine(copy, space.whole(), space) if sought is None else _of_keys(copy, sought)
         with closing(source):
             for some in _visible_keys(source, timestamp):
                 found |= pc.is_in(keys, value_set=some).to_numpy(zero_copy_only=False)
@@ -139,15 +139,13 @@ def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, N
                 yield pairs_of(pairs)
 
 
-def _of_engine(
-    copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace | None = None
-) -> Generator[Pairs, None, None]:
+def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> Generator[Pairs, None, None]:
     with closing(open_copy(Path(copy.path))) as opened:
         for start, end in spans:
             low, high = mvcc.versions_of(max(start, copy.start), min(end, copy.end))
             if low >= high:
                 continue
-            for stretch in [(low, high)] if space is None else stretches_of(opened.engine, space, low, high):
+            for stretch in [(low, high)] if space.place() is None else stretches_of(opened.engine, space, low, high):
                 if stretch == (low, high):
                     yield from pairs_between(opened, low, high, BLOCK_ROWS)
                 else:  # to open the files again for each tenant would take longer than the engine does

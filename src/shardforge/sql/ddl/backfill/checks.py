@@ -104,7 +104,7 @@ async def _refers(ddl: Ddl, table: Table, rule: Referenced, rows: int, timestamp
     if theirs < TARGET_ROWS_MIN or (is_vast and not is_here):
         return Refers(key, target, index)
     copies = await engine_copies(coordinator, target, spans, timestamp, work, index=index)
-    return Refers(key, target, index, copies, tuple(spans), INFINITY if is_vast else theirs)
+    return Refers(key, target, index, copies, INFINITY if is_vast else theirs)
 
 
 def _has_same_keys(table: Table, rule: Referenced) -> bool:
