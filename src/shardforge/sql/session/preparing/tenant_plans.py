@@ -120,6 +120,8 @@ def _copy_of_any(
         copy = None if schemas is None else _copy(session, names, model, *schemas)
         if copy is not None and session.is_fresh(copy):  # a temporary table may hide one of its tables
             models.put(family.key, model)
+            if model.qualifier == family.qualifier:
+                copy.tally = model.prepared.tally  # finding it would parse the text; the log checks its user
             session.instance.telemetry.plan_cache_copies_total += 1
             return model, copy
     return None
