@@ -102,6 +102,8 @@ class FilePages:
             return None
         if replica.machine.engine.has_large_values:  # a worker would hold hundreds of them at once
             return None
+        if not self._workers.available:
+            return None
         work = await self._workers.take()
         if await undone_by(self._give_copy(work, shard, wanted, place), work.close):
             return work

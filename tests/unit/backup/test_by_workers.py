@@ -17,6 +17,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import Timestamp
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk.restored_pages import Blocks, rows_of
+from shardforge.sql.bulk.workers import Workers
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.bulk import ingest, pieces
@@ -122,6 +123,7 @@ def test_the_node_takes_no_row_of_a_table(tmp_path: Path, monkeypatch: pytest.Mo
     asyncio.run(main())
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("turns", [0, 60])
 async def test_a_page_may_come_to_two_nodes_at_once(monkeypatch: pytest.MonkeyPatch, turns: int) -> None:
     """A call is repeated while its first node still works. The two files have the same first key, which names them."""
@@ -157,3 +159,16 @@ async def test_a_page_may_come_to_two_nodes_at_once(monkeypatch: pytest.MonkeyPa
         await asyncio.wait_for(recovery.restore(first, archive, wanted=BACK), 10)
         assert linked
         assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
+
+
+@pytest.mark.interpreted
+async def test_a_backup_takes_no_worker_for_which_there_is_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_node() as node:
+        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await run(session, FILL.format(1, 60))
+        with monkeypatch.context() as patch:
+            patch.setattr(Workers, "available", False)
+            patch.delattr(Workers, "take")
+            await creation.create(cluster, archive)
+        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
