@@ -80,7 +80,7 @@ class _Packer(pickle.Pickler):
 def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
     """The message for expressions over a table's attnums."""
     columns = typed_columns(table, walk.references(computed.expressions))
-    if _calls_users_code(computed.expressions):
+    if calls_users_code(computed.expressions):
         return Formula(columns, b"")
     packed = io.BytesIO()
     try:
@@ -90,7 +90,7 @@ def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
     return Formula(columns, packed.getvalue())
 
 
-def _calls_users_code(expressions: Iterable[tree.Expression]) -> bool:
+def calls_users_code(expressions: Iterable[tree.Expression]) -> bool:
     """Whether one of the expressions calls a function that is not built in."""
     parts = (part for expression in expressions for part in walk.nodes(expression))
     return any(getattr(part, "proc", 0) >= FIRST_USER_OID for part in parts)

@@ -230,3 +230,24 @@ async def test_a_duplicate_is_shown_without_reading_the_table(monkeypatch: pytes
         assert (await failure(session, text.format(""))).detail.endswith("=(1) is duplicated.")
         assert counts.rows == 0
         assert (await failure(session, text.format("CONCURRENTLY"))).sqlstate == "23505"
+
+
+@pytest.mark.parametrize("how", ["", "CONCURRENTLY"])
+async def test_a_function_in_a_domain_s_check_may_wait(monkeypatch: pytest.MonkeyPatch, how: str) -> None:
+    """The text of the index does not name the function. Only the statement's own task can wait for it."""
+    use_workers(monkeypatch, True)
+    monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 10)
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            """CREATE FUNCTION slowly(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+                AS 'BEGIN PERFORM pg_sleep(0.0001); RETURN $1; END';
+            CREATE DOMAIN positive AS int CHECK (slowly(VALUE) > 0);
+            CREATE TYPE wrapped AS (value positive);
+            CREATE TABLE t (id int PRIMARY KEY, a int) WITH (sharding = 'hash');
+            INSERT INTO t SELECT n, 1 + n % 2 FROM generate_series(1, 40) n""",
+        )
+        for expression in "a::positive", "ROW(a)::wrapped", "ARRAY[a]::positive[]":
+            await run(session, f"CREATE INDEX {how} ON t (({expression}))")
+            assert await run(session, f"SELECT count(*) FROM t WHERE {expression} IS NOT NULL") == [(40,)]

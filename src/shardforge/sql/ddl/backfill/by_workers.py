@@ -25,7 +25,6 @@ from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
-from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.backfill.questions import Questions
 from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
 from shardforge.sql.ddl.context import Ddl
@@ -79,11 +78,12 @@ async def copy_by_files(
     timestamp = await ddl.store.coordinator.oracle.next() if reading is None else reading.as_of
     await await_commits(ddl, old, timestamp)
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
-    workers_max = 1 if numbered or _calls_users_code(written) else workers.spare
+    questions = Questions(ddl, new, indexes)
+    workers_max = 1 if numbered or questions.may_wait else workers.spare
     _, parts = await parts_of(ddl, workers, old, workers_max=workers_max, indexes=written)
     if not parts:
         return False
-    copier = _Copier(writer, old, Questions(ddl, new, indexes), timestamp, progress)
+    copier = _Copier(writer, old, questions, timestamp, progress)
     async with AsyncExitStack() as stack:
         jobs = []
         for part in parts:
@@ -112,12 +112,6 @@ async def await_commits(ddl: Ddl, table: Table, timestamp: Timestamp) -> None:
     """Wait for the commits on a table up to a timestamp. Else the rows of a large commit just now would not count."""
     spans = IndexSpace(table, table.indexes[0]).whole()
     await ddl.store.coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
-
-
-def _calls_users_code(indexes: Sequence[Index]) -> bool:
-    """Whether the node's answers to a worker may have to wait, which only the statement's own task can do."""
-    texts = [text for index in indexes for text in (index.predicate, *(part.expression for part in index.columns))]
-    return any(routines_named(text) for text in texts if text)
 
 
 def rows_before_asking() -> int:
@@ -222,8 +216,8 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
     workers = ddl.ctx.workers
     if workers is None or not workers.available or not index.is_computable:
         return False
-    if _calls_users_code([index]):  # it may take any time, and a run holds up those who read versions by their time
-        return False
+    if Questions(ddl, table, (index.number,)).may_wait:
+        return False  # it may take any time, and a run holds up those who read versions by their time
     if index.unique and table.sharding.kind == "colocated":  # whose entries cannot be counted quickly
         return False
     _, parts = await parts_of(ddl, workers, table, workers_max=workers.spare, indexes=[index])

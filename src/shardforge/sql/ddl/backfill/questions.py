@@ -7,13 +7,14 @@ session, and errors are raised there.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Final
 
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
-from shardforge.sql.bulk.formulas import Indexed, answer_codec, formula_of, widener
-from shardforge.sql.bulk.messages import CopyRequest, Progress, ShardCopy, settings_of
+from shardforge.sql.bulk.formulas import Indexed, answer_codec, calls_users_code, formula_of, widener
+from shardforge.sql.bulk.messages import CopyRequest, Formula, Progress, ShardCopy, settings_of
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.ddl import expressions
@@ -41,7 +42,18 @@ class Questions:
             if texts or predicate is not None:
                 values = [expressions.bind(ddl, table, text) for text in texts]
                 self._computed[index.number] = index, Indexed(predicate, values)
-        self._formulas = {number: formula_of(table, computed) for number, (_, computed) in self._computed.items()}
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether an answer may have to wait, which only the statement's own task can do.
+
+        The bound trees tell, because a stored text does not name the functions in the checks of its domains.
+        """
+        return any(calls_users_code(computed.expressions) for _, computed in self._computed.values())
+
+    @cached_property
+    def _formulas(self) -> dict[int, Formula]:
+        return {number: formula_of(self._table, computed) for number, (_, computed) in self._computed.items()}
 
     async def begin(
         self, work: Work, copies: tuple[ShardCopy, ...], old: Table, spans: Sequence[Bounds], timestamp: Timestamp
