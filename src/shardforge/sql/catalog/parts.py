@@ -47,11 +47,12 @@ class Parts:
         """The sequences that each column owns: that of its identity, and then the oldest first."""
         self.owned_sequences: SharedMap[_Column, Sequence] = other.owned_sequences.copy() if other else SharedMap()
         """The first of those."""
-        self._sources: tuple[SharedMap[int, Any], ...] = (relations, types)
+        sources: tuple[SharedMap[int, Any], ...] = (relations, types)
+        self._sources: tuple[SharedMap[int, Any], ...] = sources
         gone: list[_Object] = []
         come: list[_Object] = [] if other else list(INFORMATION_DOMAINS)
         before: tuple[SharedMap[int, Any], ...] = other._sources if other else (SharedMap(), SharedMap())
-        for old, new in zip(before, self._sources, strict=True):
+        for old, new in zip(before, sources, strict=True):
             changed = new.changed_keys(old)
             gone += [one for one in map(old.get, changed) if isinstance(one, _Object)]
             come += [one for one in map(new.get, changed) if isinstance(one, _Object)]
