@@ -123,6 +123,8 @@ class InPlace:
 
     def __init__(self) -> None:
         self._job: Any = None
+        self._calling = threading.Lock()
+        self._stopped = False
 
     @property
     def has_job(self) -> bool:
@@ -136,7 +138,12 @@ class InPlace:
     def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
         """Call a method of the job directly."""
         del kind
-        return getattr(self._job, method)(*arguments)
+        try:
+            with self._calling:
+                return getattr(self._job, method)(*arguments)
+        finally:
+            if self._stopped:
+                self.stop()
 
     def end(self) -> None:
         """Close the job, if there is one."""
@@ -145,8 +152,13 @@ class InPlace:
             self._job = None
 
     def stop(self) -> None:
-        """Close the job. There is no process to stop."""
-        self.end()
+        """Close the job. No thread can be stopped, so a call that is under way does that at its end."""
+        self._stopped = True
+        if self._calling.acquire(blocking=False):
+            try:
+                self.end()
+            finally:
+                self._calling.release()
 
 
 class Process:

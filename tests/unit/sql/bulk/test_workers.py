@@ -43,7 +43,7 @@ async def test_no_job_makes_its_folder_while_those_of_an_earlier_start_are_remov
 
     monkeypatch.setattr(shutil, "rmtree", slowly)
     jobs = await asyncio.gather(take(), take())
-    assert set(await asyncio.to_thread(list, tmp_path.iterdir())) == {work.folder for work in jobs}
+    assert await asyncio.to_thread(lambda: set(tmp_path.iterdir())) == {work.folder for work in jobs}
 
 
 async def test_a_worker_waits_its_whole_time_after_each_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -65,3 +65,20 @@ async def test_small_jobs_add_up_to_a_start_and_then_find_a_worker(
     assert workers.is_worth(1, 10)
     workers.close()
     assert not workers.is_worth(4, 10)
+
+
+def test_a_job_in_place_is_closed_only_after_the_call_that_is_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker, events = InPlace(), []
+
+    class Job:
+        def step(self) -> None:
+            worker.stop()
+            events.append("stepped")
+
+        def close(self) -> None:
+            events.append("closed")
+
+    monkeypatch.setattr("shardforge.sql.bulk.workers._job_of", lambda _: Job())
+    worker.begin(None)
+    worker.call("step", (), None)
+    assert events == ["stepped", "closed"]
