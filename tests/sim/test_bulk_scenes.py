@@ -318,7 +318,10 @@ async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Clus
 )
 @pytest.mark.slow
 @given_by(on_four_nodes)
-async def test_work_without_a_worker_makes_no_call_for_each_row(cluster: Cluster, *, statement: str) -> None:
+async def test_work_without_a_worker_makes_no_call_for_each_row(
+    cluster: Cluster, *, statement: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(by_workers, "ROWS_MIN", 1_000_000)
     client, access, rows = await cluster.session(BARE), cluster[BARE].services.client, 2000
     await client.run(FILL.replace(str(ROWS), str(rows)))
     before = access.calls

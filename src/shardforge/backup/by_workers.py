@@ -10,12 +10,13 @@ at another node, a new job goes on from the call's cursor.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Final
 
 from shardforge.backup.cluster import Page
 from shardforge.backup.plan import Plan
-from shardforge.errors import NetworkError
+from shardforge.errors import NetworkError, StorageError
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
@@ -33,6 +34,10 @@ SMALL_BYTES: Final = 2 << 20
 SMALL_BYTES_IN_PLACE: Final = 512
 """The same limit where no process is started, as in the simulator."""
 IDLE_SECONDS: Final = 30.0
+_OF_THIS_NODE: Final = ("58000", "58030")
+"""A worker has ended, or a disk has failed."""
+
+log = logging.getLogger("shardforge.backup")
 
 
 class _Waiting:
@@ -81,10 +86,16 @@ class FilePages:
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page | None:
         """Return the page at a cursor, or None if no worker can read its shard. Raises as `History.page` does."""
-        work = self._waiting.take((wanted, cursor)) or await self._begin(wanted, Place.of(cursor))
-        if work is None:
+        try:
+            work = self._waiting.take((wanted, cursor)) or await self._begin(wanted, Place.of(cursor))
+            if work is None:
+                return None
+            packed: Packed = await undone_by(work.call("page", kind=Packed), work.close)
+        except StorageError as error:  # a backup is most needed when a disk is full or failing
+            if error.sqlstate == "XX000":
+                raise
+            log.debug("a page of a backup is read without a worker: %s", error)
             return None
-        packed: Packed = await undone_by(work.call("page", kind=Packed), work.close)
         behind = Place.of(packed.behind)
         if behind.version:
             await self._waiting.keep((wanted, behind.cursor), work)
@@ -143,6 +154,14 @@ class FileLanding:
 
     async def write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
+        try:
+            return await self._write(attempt, plan, data, check)
+        except StorageError as error:
+            if error.sqlstate not in _OF_THIS_NODE:
+                raise
+            raise NetworkError(error.message, "08006") from error  # the page is sent again, perhaps to another node
+
+    async def _write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         async with self._turn:
             kept = self._waiting.take(attempt)
             work = kept or await self._workers.take()

@@ -6,6 +6,7 @@ import asyncio
 import random
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -13,7 +14,7 @@ from shardforge.backup import by_workers, creation, recovery
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import State
-from shardforge.errors import NetworkError
+from shardforge.errors import NetworkError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk.restored_pages import Blocks, rows_of
@@ -72,6 +73,18 @@ async def test_a_worker_reads_the_versions_that_the_node_would(monkeypatch: pyte
             page = await cluster.read(wanted, cursor)
             found, cursor = found + (rows_of(page.data) if page.count else []), page.cursor
         assert found == (await store.history.page(wanted, b"", 1 << 20)).pairs
+
+
+@pytest.mark.parametrize("sqlstate", ["53100", "58030"])
+async def test_a_backup_is_made_on_a_disk_that_takes_no_files(monkeypatch: pytest.MonkeyPatch, sqlstate: str) -> None:
+    async with running_node() as node:
+        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await run(session, FILL.format(1, 60))
+        with patch.object(Workers, "take", side_effect=StorageError("no folder", sqlstate)) as take:
+            await creation.create(cluster, archive)
+        assert take.called
+        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
 
 
 async def test_a_cluster_of_the_previous_version_gets_rows(monkeypatch: pytest.MonkeyPatch) -> None:
