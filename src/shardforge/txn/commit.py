@@ -248,7 +248,8 @@ class CommitProcess:
         self._current, self._local_decision = attempt, None
         if len(attempt.parts) == 1 and not attempt.checks and streamed is None and not self._may_have_intents:
             lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._answers_early()
-            self._decide(OnePhaseCommit(transaction.id, lock_epoch, attempt.anchor, writes, attempt.reads, early))
+            reads, rewrites = attempt.reads, transaction.writes.rewrites
+            self._decide(OnePhaseCommit(transaction.id, lock_epoch, attempt.anchor, writes, reads, early, rewrites))
             return
         self._may_have_intents = True
         if streamed is not None and streamed.source is not None:
@@ -273,11 +274,11 @@ class CommitProcess:
         """
         txn, attempt, floor = self._transaction.id, self._attempt, Timestamp(max(0, self._reserved - 1))
         client = self._coordinator.client
-        allocates = not is_large(self._transaction)
+        allocates, rewrites = not is_large(self._transaction), self._transaction.writes.rewrites
         if allocates and not self._no_waiting_until and attempt.reaches_all_locks():
             self._no_waiting_until = client.now() + VERDICT_SECONDS / 2
         calls = [
-            (shard, Prewrite(txn, attempt.lock_epochs[shard], attempt.anchor, writes, floor, allocates))
+            (shard, Prewrite(txn, attempt.lock_epochs[shard], attempt.anchor, writes, floor, allocates, rewrites))
             for shard, writes in attempt.parts.items()
         ]
         call_all(calls, self._prewritten)

@@ -102,6 +102,7 @@ class WriteBuffer:
         "_views",
         "changes",
         "hidden",
+        "rewrites",
         "undo",
         "values",
     )
@@ -110,6 +111,8 @@ class WriteBuffer:
         self.values: KeyTable[bytes | None] = KeyTable()
         self.changes = 0
         """How often they have changed."""
+        self.rewrites = False
+        """Whether a deleted key may have been written again. The write then replaces a version that no lock names."""
         self.hidden: HiddenWrites | None = None
         """The writes that the running statement does not see."""
         self._around: list[HiddenWrites] = []
@@ -150,6 +153,7 @@ class WriteBuffer:
             self._remember(key)
         if known and before is None:
             del values[key]  # a row that is inserted again takes the last place, where scans of own rows give it
+            self.rewrites = True
         values[key] = value
         self.changes += 1
 

@@ -13,6 +13,7 @@ from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.sweep import Sweep
 from shardforge.shard.state import dirt
 from shardforge.storage import mvcc
+from shardforge.txn.writes import WriteMemory
 from tests.sim.scenes import Cluster, run_scene, until
 
 ROWS = 300
@@ -261,4 +262,22 @@ def test_data_of_an_earlier_release_is_swept_once(looked):
             assert versions(cluster) == ROWS
             assert least <= sum(looked) <= most
 
+    play(scene)
+
+
+@pytest.mark.parametrize("streams", [False, True])
+@pytest.mark.parametrize("split", [False, True])
+def test_index_entries_that_a_transaction_removes_and_writes_again_are_collected(looked, monkeypatch, streams, split):
+    async def scene(cluster, client):
+        await client.run("CREATE INDEX ON t (n)")
+        if split:
+            middle = mvcc.key_of(list(cluster[1].host.find(1).machine.engine.keys(*rows))[ROWS // 2])
+            await cluster[1].begin(cluster[1].controller.map.split(1, middle))
+        await asyncio.sleep(3 * RETENTION)
+        monkeypatch.setattr(WriteMemory, "is_large", lambda _, size: streams and size > 0)
+        await client.run("BEGIN", "DELETE FROM t", f"INSERT INTO t SELECT generate_series(1, {ROWS}), 0", "COMMIT")
+        await asyncio.sleep(3 * RETENTION)
+        assert sum(len(list(one.machine.engine.keys(*rows))) for one in cluster[1].host.replicas) == 2 * ROWS
+
+    rows = mvcc.versions_of(b"r", b"s")
     play(scene)

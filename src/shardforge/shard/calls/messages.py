@@ -367,6 +367,7 @@ class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):
     writes: Sequence[KeyValue]
     reads: Reads | None
     early: bool
+    rewrites: bool = False
 
 
 class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
@@ -379,6 +380,8 @@ class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
     """The commit timestamp will be above it."""
     allocates: bool = False
     """Whether it wants `Prewritten`."""
+    rewrites: bool = False
+    """Whether the transaction may have deleted keys and written them again. Release 0.4.0 ignores the field."""
 
 
 class Prewritten(Answer, frozen=True, tag=125):

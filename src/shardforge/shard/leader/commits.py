@@ -147,6 +147,7 @@ def prewrite(leader: Leader, call: Prewrite) -> Handled[Done | Prewritten]:
     if call.writes:
         return _Prewriting(leader, call).join_turn()
     holder = leader.holder(call.txn)
+    holder.rewrites = call.rewrites
     check_locks(leader, call.txn, call.lock_epoch)
     return prewrite_large(leader, holder, call)
 
@@ -165,6 +166,7 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
     def prewrite(self) -> int:
         """Prewrite the keys, and propose the intents unless the anchor is here or they are replicated already."""
         leader, call = self.leader, self._call
+        self._holder.rewrites = call.rewrites
         commit = self._try_prewrite(call.writes)
         if commit is None:
             return 0
@@ -238,6 +240,7 @@ class Decision(_CommitCall[Decided]):
         """Prewrite the keys of a `OnePhaseCommit`. A `Decide` is prewritten and has its timestamp, so it goes on."""
         call = self._call
         if isinstance(call, OnePhaseCommit):
+            self._holder.rewrites = call.rewrites
             return 0 if self._try_prewrite(call.writes) is None else 1
         self.stamp((call.timestamp,), 0)
         return 0

@@ -35,7 +35,7 @@ def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> No
     for listener in leader.listeners:
         listener.note(commit.keys, commit.timestamp)
     if holder is not None and holder.writes:
-        note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp)
+        note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp, rewrites=holder.rewrites)
     elif commit.keys:  # an earlier tenure has prepared it
         leader.note_unqueued(commit.timestamp)
 
@@ -116,7 +116,7 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
         _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
     while isinstance(verdict, Committed) and holder.written is None and (portion := list(islice(written, STEP))):
-        note_superseded(leader.garbage, portion, holder.locks, verdict.timestamp)
+        note_superseded(leader.garbage, portion, holder.locks, verdict.timestamp, rewrites=holder.rewrites)
         await yield_now()
     releasing = leader.release(holder)
     if releasing is not None:

@@ -82,14 +82,24 @@ class Superseded:
 
 
 def note_superseded(
-    queue: deque[Superseded], writes: Iterable[KeyValue], versions: KeyTable[int], timestamp: Timestamp
+    queue: deque[Superseded],
+    writes: Iterable[KeyValue],
+    versions: KeyTable[int],
+    timestamp: Timestamp,
+    *,
+    rewrites: bool = False,
 ) -> None:
-    """Note what writes make garbage. `versions`: what each locked row held before."""
+    """Note what writes make garbage. `versions`: what each locked row held before.
+
+    `rewrites`: an index entry may have been deleted and written again, so the keys without a version are looked up.
+    """
     for key, value in writes:
         if value is None:
             queue.append(Superseded(timestamp, key, None))
         elif version := versions.get(key):  # a new row or an index entry follows nothing, or a tombstone
             queue.append(Superseded(timestamp, key, Timestamp(version)))
+        elif rewrites:
+            queue.append(Superseded(timestamp, key, None))
 
 
 class GarbageCollector:

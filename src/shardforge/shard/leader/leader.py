@@ -88,6 +88,8 @@ class Holder:
         self.named: tuple[int, dict[bytes, LockStrength | None]] | None = None
         """The last step that has locked rows which entries name, and how it held each of them before."""
         self.writes: Sequence[KeyValue] = ()
+        self.rewrites = False
+        """Whether its writes may replace versions that `locks` does not name."""
         self.streamed: KeyTable[bool] | None = None
         """The keys of its early intents, and whether each leaves a row."""
         self.written: KeySpans | None = None

@@ -47,6 +47,8 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
     writes: list[KeyValue] = Pile()
     for some in parts(keys):
         writes += values.pairs(some)
+        if transaction.streamed is not None and transaction.streamed.keys.has_any(some):
+            transaction.writes.rewrites = True
     for hidden in () if everything else transaction.writes.all_hidden():
         await _spill_hidden(transaction, hidden, space)
     if undo is not None:
