@@ -191,7 +191,8 @@ class Verification:
         watch = WATCH
         if self._host.gate.allows(WATCH_BLOCKS.since):
             watch = WATCH_BLOCKS
-            await asyncio.gather(*(_outcome(self._calls.to(node, PREPARE, replica.id)) for node in nodes))
+            prepared = [self._calls.to(node, PREPARE, replica.id) for node in nodes]
+            await asyncio.gather(*map(_outcome, prepared))
         for ahead in AHEAD:
             wanted = Watch(replica.id, replica.group.last_index + ahead)
             asked = [self._calls.to(node, watch, wanted) for node in nodes]
