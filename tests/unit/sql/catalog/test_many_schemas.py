@@ -85,6 +85,7 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
         session = session_of(node)
         for numbers in (range(4), range(4, 30)):
             await add_tenants(session, numbers)
+            node.instance.usage.counts.clear()  # pg_stat's views still fetch the counters of all tables that were used
             for text in QUESTIONS:
                 counts = []
                 for number in numbers[-3:]:  # nobody has asked about these schemas yet
