@@ -200,12 +200,16 @@ class Keeper:
     async def _survey(self) -> None:
         """Copy the large tables that are new or have grown much, one after the other."""
         tables = self._tables
-        for number in [one for one in tables.unlooked if self._is_alone() or one in self._copy.stored]:
+        numbers = [one for one in tables.unlooked if self._is_alone() or one in self._copy.stored]
+        # Beside an open transaction, the counters include rows that no estimate sees. Such a look does not count.
+        is_quiet = not self._coordinator.active
+        found = [(number, table, self._inserted(table)) for number in numbers if (table := tables.get(number))]
+        for number, table, inserted in found:
             await yield_now()
-            table = tables.get(number)
-            if table is None:
+            if number not in tables.unlooked:  # it was dropped meanwhile
                 continue
-            tables.note_look(number, self._inserted(table))
+            if is_quiet:
+                tables.note_look(number, inserted)
             if not table.temporary_session and self._copy.backlog(table) is None and await self._is_large(table):
                 task = self._copy.prepare(table)
                 if task is not None:
