@@ -140,5 +140,6 @@ class UserTypes:
         return (known for known in self if isinstance(known, CompositeType))
 
     def ranges(self) -> Iterator[RangeType]:
-        """Every range type."""
-        return (known for known in self if isinstance(known, RangeType))
+        """Every range type, the oldest first. The highest bits of its oid name the type of its bounds."""
+        found = [known for known in self if isinstance(known, RangeType)]
+        return iter(sorted(found, key=lambda known: known.id % (1 << 25)))
