@@ -32,6 +32,7 @@ OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.max_reconnect_backoff_ms", 2000),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.use_local_subchannel_pool", 1),  # else all clients of a process share one connection, and its limit of calls
 )
 _CONNECT_TIMEOUT = "grpc.min_reconnect_backoff_ms", 2000
 """After so long, a silent machine is passed over for the next one."""
