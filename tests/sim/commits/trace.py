@@ -91,7 +91,7 @@ class Trace:
         """Let a leader learn the plan of a statement, outside the trace."""
         self._write()
         written = len(self._text)
-        await self.run(sql, sql)
+        await self.run(sql, sql, sql)
         await self.stage.remove_records()
         self._write()
         del self._text[written:]
