@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import accumulate, pairwise
 from typing import Any, Final
 
@@ -28,13 +28,33 @@ def is_summarized(index: Index) -> bool:
     return not index.inverted and index.state == "public"
 
 
+def implied_by_columns(statistics: TableStatistics, index: Index) -> IndexStatistics | None:
+    """The statistics of an index, if those of the table's columns say all that a sample would.
+
+    They do for one column, and for two that are unique together and have no NULLs.
+    """
+    if _is_computed(index):
+        return None
+    rows, columns = float(round(statistics.rows)), [statistics.columns[part.column_id] for part in index.columns]
+    is_key = index.unique and not any(column.null_share for column in columns)
+    if len(columns) > 1 + is_key:
+        return None
+    first = min(rows, max(1.0, columns[0].distinct + (columns[0].null_share > 0)))
+    return IndexStatistics(1.0, (first, rows)[-len(columns) :] if is_key else (first,))
+
+
+def _is_computed(index: Index) -> bool:
+    return index.predicate is not None or any(part.expression is not None for part in index.columns)
+
+
 class Analysis:
     """The statistics from one sample. Indexes with expressions or a predicate are added by who can evaluate them.
 
     Its rows are those of the blocks, then the row behind each block, then the table's ends.
     """
 
-    def __init__(self, table: Table, sample: Sample) -> None:
+    def __init__(self, table: Table, sample: Sample, only: Collection[int] = ()) -> None:
+        """With `only`, it is about the indexes with these oids, and about no column."""
         self._table, self._sample = table, sample
         self._target = max(2, min(TARGET, _TARGETS_MAX // len(table.layouts[-1])))
         self._edges = list(pairwise(accumulate((len(block.rows) for block in sample.blocks), initial=0)))
@@ -49,24 +69,27 @@ class Analysis:
         self._types = {column.id: column.type_oid for column in table.columns if not column.dropped}
         self._tokens: dict[int, Sequence[Any]] = {}
         """The tokens of the columns that indexes have."""
-        self.statistics = TableStatistics(sample.rows, self._of_columns(), {}, table.storage_id)
+        indexes = [index for index in table.indexes if is_summarized(index) and (not only or index.id in only)]
+        indexed = {part.column_id for index in indexes for part in index.columns}
+        columns = self._of_columns(indexed, summarized=not only)
+        self.statistics = TableStatistics(sample.rows, columns, {}, table.storage_id)
         self.computed_indexes: list[Index] = []
-        for index in filter(is_summarized, table.indexes):
-            if index.predicate is not None or any(part.expression is not None for part in index.columns):
+        for index in indexes:
+            if _is_computed(index):
                 self.computed_indexes.append(index)
             else:
                 self.add_index(index, {})
 
-    def _of_columns(self) -> dict[int, ColumnStatistics]:
-        indexed = {part.column_id for index in self._table.indexes for part in index.columns}
+    def _of_columns(self, indexed: Collection[int], *, summarized: bool) -> dict[int, ColumnStatistics]:
         default = self._table.text_order or ""
         orders = {one.id: column_order(one.collation, one.type_oid, default) for one in self._table.columns}
         columns: dict[int, ColumnStatistics] = {}
         for attnum, position in stored_positions(self._table).items():
-            if attnum in self._types:
+            if attnum in self._types and (summarized or attnum in indexed):
                 values = [row[position] for row in self._rows]
                 tokens = tokens_of(self._types[attnum], values)
-                columns[attnum] = self._summary(self._types[attnum], values, tokens, None, orders[attnum])
+                if summarized:
+                    columns[attnum] = self._summary(self._types[attnum], values, tokens, None, orders[attnum])
                 if attnum in indexed:
                     self._tokens[attnum] = tokens
         return columns

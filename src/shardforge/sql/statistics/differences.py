@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics
 from shardforge.sql.statistics.analysis import is_summarized
 
@@ -47,10 +47,17 @@ def covers(statistics: TableStatistics | None, table: Table) -> bool:
     """Whether statistics describe exactly the storage, the columns and the indexes that a table has."""
     if statistics is None or statistics.fitted(table) is not statistics:
         return False
-    columns = sum(not column.dropped for column in table.columns)
-    return len(statistics.columns) == columns and all(
-        index.id in statistics.indexes for index in table.indexes if is_summarized(index)
-    )
+    return has_all_columns(statistics, table) and not lacking_indexes(statistics, table)
+
+
+def has_all_columns(fitted: TableStatistics, table: Table) -> bool:
+    """Whether statistics that were fitted to a table describe each of its columns."""
+    return len(fitted.columns) == sum(not column.dropped for column in table.columns)
+
+
+def lacking_indexes(statistics: TableStatistics, table: Table) -> list[Index]:
+    """The indexes of a table that should have statistics, and have none."""
+    return [index for index in table.indexes if is_summarized(index) and index.id not in statistics.indexes]
 
 
 def have_same_parts(old: TableStatistics | None, new: TableStatistics) -> bool:

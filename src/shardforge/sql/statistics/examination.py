@@ -29,8 +29,8 @@ from shardforge.versions import ClusterVersion
 _ROUGH_ROWS: Final = 600
 """The size of the sample for a rough count."""
 
-Summarize = Callable[[str, Table, Sample], Awaitable[TableStatistics]]
-"""Makes the statistics of a table, in the database of that name, from a sample."""
+Summarize = Callable[[str, Table, Sample, Collection[int]], Awaitable[TableStatistics]]
+"""Makes the statistics of a table, in the database of that name, from a sample; or those of some indexes."""
 
 
 class Order(NamedTuple):
@@ -43,6 +43,8 @@ class Order(NamedTuple):
     """That of the controller's catalog, which has this version of the table."""
     changed: list[bytes] | None
     """The landmarks of the table's changes. None: only a rough count is wanted."""
+    only: tuple[int, ...] = ()
+    """The oids of some indexes, if only their statistics are wanted."""
 
 
 class Finding(NamedTuple):
@@ -70,13 +72,15 @@ class Examiner:
         """The number of orders that got no answer. After each, the next process is asked."""
         store.membership.calls.answer(EXAMINE, self._on_order)
 
-    async def examine(self, database_id: int, table: Table, changed: list[bytes] | None) -> Finding:
+    async def examine(
+        self, database_id: int, table: Table, changed: list[bytes] | None, only: tuple[int, ...] = ()
+    ) -> Finding:
         """Have a table examined; see `Order`. Raises DatabaseError, also if the table changes before that begins."""
         membership, further = self._store.membership, self._further()
         helpers = sorted(incarnation for incarnation, node in membership.roster.items() if node in further)
         if not helpers or not membership.calls.are_understood(EXAMINE):
-            return await self._examine_here(database_id, table, changed)
-        order = Order(database_id, table.id, table.version, self._catalog.position, changed)
+            return await self._examine_here(database_id, table, changed, only)
+        order = Order(database_id, table.id, table.version, self._catalog.position, changed, only)
         try:
             return await membership.calls.to_process(helpers[self._unanswered % len(helpers)], EXAMINE, order)
         except DatabaseError as error:
@@ -89,16 +93,18 @@ class Examiner:
         table = None if snapshot is None else snapshot.table_by_id(order.table_id)
         if table is None or table.version != order.version:
             raise ConsensusError("the table has changed since its sample was ordered", "40001")
-        return await preemptible(self._examine_here(order.database_id, table, order.changed))
+        return await preemptible(self._examine_here(order.database_id, table, order.changed, order.only))
 
-    async def _examine_here(self, database_id: int, table: Table, changed: list[bytes] | None) -> Finding:
+    async def _examine_here(
+        self, database_id: int, table: Table, changed: list[bytes] | None, only: tuple[int, ...]
+    ) -> Finding:
         transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
         sample = await followed_by(self._sample(transaction, table, changed), transaction.rollback)
         snapshot = self._catalog.snapshot_of(database_id)
         # The planner's guess for a table without statistics is safer than "empty", which is soon wrong.
         if changed is None or snapshot is None or not (sample.rows or snapshot.statistics_of(table) is not None):
             return Finding(sample.rows)
-        return Finding(sample.rows, await self._summarize(snapshot.database.name, table, sample))
+        return Finding(sample.rows, await self._summarize(snapshot.database.name, table, sample, only))
 
     async def _sample(self, transaction: Transaction, table: Table, changed: list[bytes] | None) -> Sample:
         if changed is None:

@@ -29,15 +29,18 @@ from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics, encode_statistics, statistics_key
 from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.statistics.analysis import implied_by_columns
 from shardforge.sql.statistics.changes import ChangeCounts, Tally
 from shardforge.sql.statistics.differences import (
     changes_allowed,
     covers,
+    has_all_columns,
     has_doubled,
     has_drifted,
     has_grown,
     have_same_parts,
     is_renewed,
+    lacking_indexes,
 )
 from shardforge.sql.statistics.examination import Examiner
 from shardforge.sql.statistics.landmarks import landmarks_of
@@ -293,7 +296,8 @@ class Renewer:
         rows = watch.rows if watch.sampled is not None or known is None else known.rows
         allowed = 1 if known is None else changes_allowed(table, rows)
         described = covers(known, table) or (watch.sampled is not None and watch.sampled.stored() == table.stored())
-        due = not described or tally.count - tally.sampled >= allowed
+        changed = tally.count - tally.sampled >= allowed
+        due = changed or not described
         if not due and watch.checked:
             del self._candidates[place]
             tally.alarm, watch.due_since = tally.sampled + allowed, None
@@ -303,10 +307,14 @@ class Renewer:
         eager = not watch.failures and (not described or tally.count - tally.sampled > max(rows, _LOAD_ROWS))
         if now < (watch.sampled_at + SAMPLES_APART_SECONDS if eager and not watch.churns else watch.not_before):
             return
-        if due and self._is_busy(watch, table, tally, rows, now):
+        fitted = None if known is None or changed or not watch.checked else known.fitted(table)
+        kept = fitted if fitted is not None and has_all_columns(fitted, table) else None
+        if due and self._is_busy(watch, table, tally, rows, now, anywhere=kept is not None):
             return
         try:
-            if due or await self._has_other_rows(place, table, rows):
+            if kept is not None:
+                await self._complete(place, table, watch, kept)
+            elif due or await self._has_other_rows(place, table, rows):
                 await self._renew(place, table, watch)
             watch.checked, watch.failures = True, 0
         except Exception as error:  # noqa: BLE001 - one table must not end the work on all others
@@ -317,14 +325,17 @@ class Renewer:
         found = self._unstored.get(place) or self._catalog.statistics.get(place)
         return found if found is not None and found.storage_id == table.storage_id else None
 
-    def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float) -> bool:
-        """Whether a load or a series of index builds is under way, whose end is worth waiting for."""
+    def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float, *, anywhere: bool) -> bool:
+        """Whether a load or a series of index builds is under way, whose end is worth waiting for.
+
+        `anywhere`: builds on other tables count too, because a script often comes back to this one.
+        """
         before, watch.seen = watch.seen, (tally.count, table.version)
         if watch.due_since is None:
             watch.due_since = now
         if now - watch.due_since > PATIENCE_SECONDS:
             return False
-        if any(progress.table == table.id for progress in self._catalog.progress.values()):
+        if any(anywhere or progress.table == table.id for progress in self._catalog.progress.values()):
             return True
         return before != watch.seen and tally.count - tally.sampled <= rows
 
@@ -344,6 +355,24 @@ class Renewer:
         """Whether a rough count speaks against the statistics."""
         found = await self._examiner.examine(place[0], table, None)
         return has_grown(rows * _CHECK_FACTOR, found.rows) or has_grown(found.rows * _CHECK_FACTOR, rows)
+
+    async def _complete(self, place: TablePlace, table: Table, watch: _Watch, kept: TableStatistics) -> None:
+        """Add new indexes to statistics whose columns still hold. Only some kinds of indexes need a sample."""
+        known, tally = self._known(place, table), self._changes.of(watch.number)
+        implied = {index.id: implied_by_columns(kept, index) for index in lacking_indexes(kept, table)}
+        indexes = kept.indexes | {oid: found for oid, found in implied.items() if found is not None}
+        if wanted := tuple(oid for oid in implied if oid not in indexes):
+            _, sampled = await self._examiner.examine(place[0], table, tally.landmarks, wanted)
+            if self._watches.get(place) is not watch or self._known(place, table) is not known:
+                return  # its rows have gone meanwhile, or ANALYZE was faster
+            if sampled is not None:
+                indexes.update(sampled.indexes)
+            watch.sampled_at = self._now()
+        if watch.sampled is None:
+            watch.rows = kept.rows
+        watch.sampled, watch.due_since = table, None
+        self._unstored[place] = replace(kept, indexes=indexes)
+        self._urgent |= bool(implied) and has_grown(0.0, kept.rows)
 
     async def _renew(self, place: TablePlace, table: Table, watch: _Watch) -> None:
         tally, began, before = self._changes.of(watch.number), self._now(), self._catalog.statistics.get(place)

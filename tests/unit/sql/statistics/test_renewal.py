@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
@@ -13,7 +15,7 @@ from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.sql.catalog.statistics import TableStatistics
 from shardforge.sql.session.background import analysis as background_analysis
-from shardforge.sql.statistics import renewal
+from shardforge.sql.statistics import analysis, renewal
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from tests.inprocess import MEMORY, run, run_script, running_node, session_of
 from tests.peers import until
@@ -97,6 +99,44 @@ async def test_a_new_index_is_sampled_with_the_rights_of_the_owner() -> None:
         assert found is not None
         assert found.indexes[max(found.indexes)].distinct == (7,)
         assert found.indexes[max(found.indexes)].share == 0.2
+
+
+async def test_ddl_earns_only_the_statistics_that_are_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    done: Counter[str] = Counter()
+    take, summary = Sampler.take, analysis.column_statistics
+
+    async def taken(*arguments: Any) -> Sample:
+        done["samples"] += 1
+        return await take(*arguments)
+
+    def summarized(*arguments: Any, **options: Any) -> Any:
+        done["columns"] += 1
+        return summary(*arguments, **options)
+
+    async with running_node(RENEWING) as node:
+        values = "n, n % 5, nullif(n % 8, 0), n / 5, n, n"
+        await renewed(
+            node,
+            "CREATE TABLE t (id int PRIMARY KEY, kind int, a int, b int, c int, gone int);"
+            f"INSERT INTO t SELECT {values} FROM generate_series(1, 300) n",
+        )
+        monkeypatch.setattr(Sampler, "take", taken)
+        monkeypatch.setattr(analysis, "column_statistics", summarized)
+        for change, wanted in {
+            "CREATE INDEX i ON t (kind); CREATE INDEX ON t (a); CREATE UNIQUE INDEX ON t (c)": {},
+            "CREATE UNIQUE INDEX ON t (kind, b)": {},
+            "DROP INDEX i; ALTER TABLE t DROP gone": {},
+            "CREATE INDEX ON t (kind, a); CREATE UNIQUE INDEX ON t (a, b)": {"samples": 1},
+            "CREATE INDEX ON t ((b % 3)) WHERE kind = 1": {"samples": 1, "columns": 1},
+        }.items():
+            done.clear()
+            completed = await renewed(node, change)
+            assert done == wanted, change
+        analyzed = await renewed(node, "ANALYZE t")
+        assert completed is not None
+        assert analyzed is not None
+        assert (completed.columns, completed.indexes) == (analyzed.columns, analyzed.indexes)
+        assert await rows_after(node, "CREATE INDEX ON t (b); INSERT INTO t SELECT generate_series(301, 400)") == 400
 
 
 @pytest.mark.parametrize("body", ["RETURN 1 / 0;", "LOOP END LOOP;"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Final
 
 from shardforge.errors import QueryError
@@ -22,9 +23,11 @@ EXPRESSIONS_SECONDS: Final = 30.0
 """The time for a table's index expressions. One may never return, and the other tables must not wait for ever."""
 
 
-async def summarize(instance: Instance, database: str, table: Table, sample: Sample) -> TableStatistics:
+async def summarize(
+    instance: Instance, database: str, table: Table, sample: Sample, only: Collection[int]
+) -> TableStatistics:
     """Compute a table's statistics from a sample. An index whose expressions fail gets none. Raises: 3D000."""
-    analysis = Analysis(table, sample)
+    analysis = Analysis(table, sample, only)
     if not analysis.computed_indexes:
         return analysis.statistics
     owner = instance.catalog.current(database).role_by_id(SUPERUSER)
