@@ -12,6 +12,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bulk import jobs, stored
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.ddl.backfill import by_rows, by_workers, checks, questions
+from shardforge.sql.ddl.indexes import concurrently
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, running_node, session_of
 
@@ -230,6 +231,37 @@ async def test_a_duplicate_is_shown_without_reading_the_table(monkeypatch: pytes
         assert (await failure(session, text.format(""))).detail.endswith("=(1) is duplicated.")
         assert counts.rows == 0
         assert (await failure(session, text.format("CONCURRENTLY"))).sqlstate == "23505"
+
+
+@pytest.mark.parametrize("key", ["(tenant, code)", "(code)", "(tenant, code) WHERE id > 0"])
+async def test_a_concurrent_unique_index_is_compared_with_its_own_table_among_tenants(
+    monkeypatch: pytest.MonkeyPatch, key: str
+) -> None:
+    """The rows of other tables with a shard key lie in the same span. They must not count."""
+    counts, by_locks, fill = Counts(monkeypatch), [], concurrently._fill
+
+    async def filled_by_rows(*arguments: Any) -> None:
+        by_locks.append(True)
+        await fill(*arguments)
+
+    monkeypatch.setattr(concurrently, "_fill", filled_by_rows)
+    monkeypatch.setattr(jobs, "RUN_BYTES", 100)  # the two rows with one key come in different runs
+    use_workers(monkeypatch, True)
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(
+            session,
+            """CREATE TABLE t (tenant int, id int, code int, PRIMARY KEY (tenant, id)) WITH (shard_key = 'tenant');
+            CREATE TABLE other (LIKE t INCLUDING ALL) WITH (shard_key = 'tenant');
+            INSERT INTO t SELECT n % 2, n, n FROM generate_series(1, 200) n;
+            INSERT INTO other SELECT n % 3, n, 0 FROM generate_series(1, 30) n""",
+        )
+        await run(session, f"CREATE UNIQUE INDEX CONCURRENTLY i ON t {key}")
+        assert (counts.files > 1, by_locks) == (True, [])
+        for code in 1, 199:
+            assert (await failure(session, f"INSERT INTO t VALUES (1, 999, {code})")).sqlstate == "23505"
+        await run_script(session, "DROP INDEX i; UPDATE t SET code = 1 WHERE id = 199")
+        assert (await failure(session, f"CREATE UNIQUE INDEX CONCURRENTLY i ON t {key}")).sqlstate == "23505"
 
 
 @pytest.mark.parametrize("how", ["", "CONCURRENTLY"])

@@ -218,8 +218,6 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
         return False
     if Questions(ddl, table, (index.number,)).may_wait:
         return False  # it may take any time, and a run holds up those who read versions by their time
-    if index.unique and table.sharding.kind == "colocated":  # whose entries cannot be counted quickly
-        return False
     _, parts = await parts_of(ddl, workers, table, workers_max=workers.spare, indexes=[index])
     if not parts:
         return False
