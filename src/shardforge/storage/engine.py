@@ -8,7 +8,7 @@ engine holds some prefix of the batches written, each whole or not at all; and e
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol, Self
 
@@ -261,8 +261,11 @@ class Engine(Readable, Protocol):
         """Return once every write made before the call is durable. Raises NoSpaceError where they do not fit."""
         ...
 
-    def checkpoint(self, path: Path) -> None:
-        """Make `path`, which must not exist, an independent copy of the present state."""
+    def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
+        """Make `path`, which must not exist, an independent copy of the present state.
+
+        With `accounts` (`encoding.accounts`), only their versions have to be current, and no crash has to be survived.
+        """
         ...
 
     def compact(self, start: bytes, end: bytes) -> None:

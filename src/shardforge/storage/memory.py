@@ -11,7 +11,7 @@ import math
 import struct
 import threading
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 
@@ -330,8 +330,9 @@ class MemoryEngine:
         """Batches that a crash may lose."""
         return len(self._unflushed)
 
-    def checkpoint(self, path: Path) -> None:
+    def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
         """Write the present state to a new folder; `from_checkpoint` reads it."""
+        del accounts
         path.mkdir()
         with self.lock, (path / CHECKPOINT_NAME).open("wb") as file:
             for key, value in self.pairs.items():

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from threading import Lock
 from typing import Final, NamedTuple
 
 from shardforge.encoding.accounts import NOBODY, account_of
@@ -10,6 +11,8 @@ from shardforge.encoding.accounts import NOBODY, account_of
 _VERSION: Final = 0x76
 _LARGE: Final = b"\xff\x01v"
 """The pieces of the large value of a version begin so."""
+_EVERYBODY: Final = b"*"
+"""No account has this name."""
 SEGMENT_WRITES: Final = 4096
 
 
@@ -39,6 +42,7 @@ class RecentWrites:
     """The bytes of an engine's last writes, which no file tells yet. One thread writes, and any may ask.
 
     RocksDB flushes when it likes, but it says how many entries its memory holds. Those are the newest ones.
+    That gives an estimate. Which accounts have surely nothing in memory is known from the flushes that are asked for.
     """
 
     def __init__(self) -> None:
@@ -46,15 +50,42 @@ class RecentWrites:
         self._count = 0
         self._closed: list[tuple[int, dict[bytes, int]]] = []
         """Earlier segments with their numbers of writes, the newest first."""
+        self._touched: list[set[bytes]] = [set()]
+        """The accounts that were written to between the beginnings of flushes that have not ended, the newest last."""
+        self._flushes = Lock()
 
     def note(self, batch: Sequence[tuple[bytes, bytes | None]]) -> bool:
-        """Count a batch. Return whether it is time to call `close_segment`."""
-        sizes = self._open
+        """Count a batch that has been written. Return whether it is time to call `close_segment`."""
+        sizes, touched = self._open, self._touched[-1]
         for key, value in batch:
+            at = user_key_at(key)
+            account = account_of(key, at) if at else NOBODY
+            touched.add(account)
             if value is not None:
-                count_pair(sizes, key, len(key) + len(value))
+                sizes[account] = sizes.get(account, 0) + len(key) + len(value)
         self._count += len(batch)
         return self._count >= SEGMENT_WRITES
+
+    def note_removed_span(self) -> None:
+        """A span has been removed, which may have versions of any account."""
+        self._touched[-1].add(_EVERYBODY)
+
+    def begin_flush(self) -> list[set[bytes]]:
+        """A flush is about to begin. Return what it covers, for `end_flush`."""
+        with self._flushes:
+            covered = self._touched
+            self._touched = [*covered, set()]
+        return covered
+
+    def end_flush(self, covered: list[set[bytes]]) -> None:
+        """That flush has succeeded."""
+        done = set(map(id, covered))
+        with self._flushes:
+            self._touched = [accounts for accounts in self._touched if id(accounts) not in done]
+
+    def are_flushed(self, accounts: Collection[bytes]) -> bool:
+        """Whether files surely have all writes and removals of versions of these accounts."""
+        return not any(account in touched for touched in self._touched for account in (_EVERYBODY, *accounts))
 
     def close_segment(self, unflushed: int) -> None:
         """Begin another segment, and forget those that lie wholly before the last `unflushed` writes."""

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from shardforge.encoding.accounts import account_of
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Pair, Write
@@ -19,6 +20,7 @@ from shardforge.storage.sst import reader as tables
 from shardforge.storage.sst.long_scans import pairs_between
 from shardforge.storage.sst.pairs import Pairs, pairs_of
 from shardforge.storage.sst.writer import TableWriter
+from shardforge.storage.tally import RecentWrites
 
 MEMORY = SharedMemory(8 << 20, 8 << 20)
 COMPRESSIONS: list[Compression] = ["lz4", "zstd", "none", "snappy"]
@@ -92,6 +94,73 @@ def test_any_history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int)
         for start, end in spans:
             assert together(read(copy, start, end)) == list(engine.scan(start, end))
     engine.close()
+
+
+def version(table: int, number: int) -> bytes:
+    return b"vr" + table.to_bytes(4) + bytes(4) + b"%05d" % number
+
+
+def copy_of_table(engine: RocksEngine, table: int, copy: Path) -> list[Pair]:
+    """A table's pairs, from a copy that has to have only these."""
+    engine.checkpoint(copy, [account_of(version(table, 0), 1)])
+    return together(read(copy, version(table, 0), version(table + 1, 0)))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_copy_of_one_table_has_its_present_pairs(tmp_path: Path, seed: int) -> None:
+    pick = random.Random(seed)
+    engine = RocksEngine(tmp_path / "data", MEMORY)
+    for step in range(16):
+        table, act = pick.randrange(3), pick.random()
+        if act < 0.15:
+            engine.delete_span(version(table, 10), version(table, 30))
+        else:
+            value = None if act < 0.4 else b"%d" % step
+            engine.write([(version(table, pick.randrange(50)), value) for _ in range(20)])
+        table = pick.randrange(3)
+        wanted = list(engine.scan(version(table, 0), version(table + 1, 0)))
+        assert copy_of_table(engine, table, tmp_path / f"copy.{step}") == wanted
+    engine.close()
+
+
+@pytest.mark.parametrize("copies", [1, 6])
+def test_writes_to_other_tables_cause_no_flush(tmp_path: Path, copies: int) -> None:
+    engine = RocksEngine(tmp_path / "data", MEMORY)
+    engine.write([(version(1, 1), b"row")])
+    for number in range(copies):
+        engine.write([(version(2, number), b"other"), (mvcc.APPLIED_KEY, b"%d" % number)])
+        assert copy_of_table(engine, 1, tmp_path / f"copy.{number}") == [(version(1, 1), b"row")]
+    assert [file.name for file in tmp_path.glob("data/*.sst")] == [file.name for file in tmp_path.glob("copy.0/*.sst")]
+    engine.close()
+
+
+def test_a_copy_is_whole_though_a_compaction_ends_amid_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    engine, link = RocksEngine(tmp_path / "data", MEMORY), Path.hardlink_to
+    for number in range(2):
+        pairs = [(version(1, key), b"%d" % number) for key in range(3)]
+        engine.write(pairs)
+        engine.flush()
+
+    def compacted_first(path: Path, target: Path) -> None:
+        monkeypatch.undo()
+        engine.compact(b"", b"z")
+        link(path, target)
+
+    monkeypatch.setattr(Path, "hardlink_to", compacted_first)
+    assert copy_of_table(engine, 1, tmp_path / "copy") == pairs
+    assert len(list(tmp_path.glob("copy/*.sst"))) == 1
+    engine.close()
+
+
+def test_a_flush_covers_only_what_was_written_before_it_began() -> None:
+    recent, [first, second] = RecentWrites(), [account_of(version(table, 0), 1) for table in (1, 2)]
+    recent.note([(version(1, 0), b"row")])
+    recent.begin_flush()  # this one fails
+    covered = recent.begin_flush()
+    recent.note([(version(2, 0), None)])
+    assert not recent.are_flushed([first])
+    recent.end_flush(covered)
+    assert (recent.are_flushed([first]), recent.are_flushed([second])) == (True, False)
 
 
 def test_files_with_other_rows_are_read_as_one(tmp_path: Path) -> None:

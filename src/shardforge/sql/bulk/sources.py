@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from shardforge.encoding.accounts import account_of
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.shard.calls.messages import Close, MovedError, Portion, ReadPortion
@@ -77,7 +78,10 @@ def spans_from(spans: Sequence[Bounds], key: bytes) -> list[Bounds]:
 
 
 async def linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, work: Work, folder: Path) -> bool:
-    """Copy this node's replica of a shard; false if there is none that has all rows."""
+    """Copy this node's replica of a shard; false if there is none that has all rows.
+
+    `rows` are the spans of one index, and only they are sure to be current. Without spans, everything is.
+    """
     replica = await shard.copy_at(timestamp, rows)
     if replica is None or replica.damage is not None:
         return False
@@ -89,7 +93,7 @@ async def linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, wor
         )
 
     try:
-        await work.blocking.run(partial(engine.checkpoint, folder))
+        await work.blocking.run(partial(engine.checkpoint, folder, {account_of(start) for start, _ in rows}))
     except StorageError:
         if is_unchanged():
             raise

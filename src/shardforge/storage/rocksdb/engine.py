@@ -7,7 +7,7 @@ RocksDB's own log is written only for mirrors. It is never synced, and is remove
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -21,7 +21,7 @@ from shardforge.storage.engine import Compression, EngineError, Removals, Write
 from shardforge.storage.files import FULL_SYNC, OsFiles, no_space
 from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
-from shardforge.storage.rocksdb.engine_folders import new_anchor, remove_anchor, remove_logs
+from shardforge.storage.rocksdb.engine_folders import link_flushed, new_anchor, remove_anchor, remove_logs
 from shardforge.storage.rocksdb.errors import failure
 from shardforge.storage.rocksdb.file_tally import FileTally
 from shardforge.storage.rocksdb.large_values import (
@@ -56,6 +56,18 @@ def _write_options(*, logged: bool) -> rocksdict.WriteOptions:
 
 _LOGGED: Final = _write_options(logged=True)
 _UNLOGGED: Final = _write_options(logged=False)
+
+
+def _prepared(batch: Sequence[Write]) -> rocksdict.WriteBatch:
+    """RocksDB's copy of a batch."""
+    writes = rocksdict.WriteBatch(raw_mode=True)
+    put, delete = writes.put, writes.delete
+    for key, value in batch:
+        if value is None:
+            delete(key)
+        else:
+            put(key, value)
+    return writes
 
 
 class RocksEngine(RocksReader):
@@ -137,20 +149,21 @@ class RocksEngine(RocksReader):
                 continue
             stub = stubs[place] = yield from stub_in_steps(value)
             for piece in pieces_of(key, value, stub):
-                self._write(self._prepared([piece]))
+                self._write(_prepared([piece]), [piece])
                 yield
         if self._large.ahead:
             stubs.update(self._large.stubs_ahead(batch))
         if stubs or self._large:
             batch = self._large.batch(batch, stubs)
-        writes = self._prepared(batch)
+        writes = _prepared(batch)
         if size > sliced.PIECE:
             yield
-        self._write(writes)
+        self._write(writes, batch)
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
         """Write a piece of the large value that `key` is about to get. Nobody sees it yet."""
-        self._write(self._prepared(self._large.piece_ahead(key, number, data)))
+        batch = self._large.piece_ahead(key, number, data)
+        self._write(_prepared(batch), batch)
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
         """Return the stub that stands for the large value of `key` in a batch, or None if pieces are missing."""
@@ -160,25 +173,13 @@ class RocksEngine(RocksReader):
     def end_ahead(self, key: bytes | None) -> None:
         """Remove the pieces that have not become the value of `key`, or of any key if that is None."""
         for ended in [one for one in self._large.ahead if key in (one, None)]:
-            writes = self._prepared([(AHEAD + ended, None)])
+            batch: list[Write] = [(AHEAD + ended, None)]
+            writes = _prepared(batch)
             unused = self._large.end_ahead(ended)
             if unused is not None:
                 writes.delete_range(*unused)
                 self._cleared += 1
-            self._write(writes)
-
-    def _prepared(self, batch: Sequence[Write]) -> rocksdict.WriteBatch:
-        """RocksDB's copy of a batch."""
-        writes = rocksdict.WriteBatch(raw_mode=True)
-        if self._recent.note(batch):
-            self._recent.close_segment(self._unflushed_entries() + len(batch))
-        put, delete = writes.put, writes.delete
-        for key, value in batch:
-            if value is None:
-                delete(key)
-            else:
-                put(key, value)
-        return writes
+            self._write(writes, batch)
 
     def delete_span(self, start: bytes, end: bytes) -> None:
         """Remove every key of the span, by one range tombstone."""
@@ -188,9 +189,11 @@ class RocksEngine(RocksReader):
             for span in self._large.forget(start, end):
                 writes.delete_range(*span)
         self._cleared += 1
-        self._write(writes)
+        self._write(writes, [])
+        self._recent.note_removed_span()
 
-    def _write(self, writes: rocksdict.WriteBatch) -> None:
+    def _write(self, writes: rocksdict.WriteBatch, batch: Sequence[Write]) -> None:
+        """Write RocksDB's copy of a batch."""
         try:
             self._database.write(writes, _LOGGED if self._logged else _UNLOGGED)
         except Exception as error:
@@ -198,6 +201,8 @@ class RocksEngine(RocksReader):
                 self._logged, self._errors = False, -1
             raise self._failure(error, "write data") from error
         self._cursors = []
+        if self._recent.note(batch):  # only now, or a flush on another thread might seem to cover it
+            self._recent.close_segment(self._unflushed_entries())
         self._shared.relieve()
 
     def begin_showing(self) -> str:
@@ -276,7 +281,8 @@ class RocksEngine(RocksReader):
         """Return once every write made before the call is in synced files; blocks."""
         if not self.can_flush():
             raise no_space()
-        cleared, database, pieces = self._cleared, self._database, self._pieces
+        cleared, database, pieces, recent = self._cleared, self._database, self._pieces, self._recent
+        covered = recent.begin_flush()
         unused = pieces.unused(partial(self.scan_stubs, PIECES, PIECES_END))
         try:
             database.flush(wait=True)
@@ -285,11 +291,17 @@ class RocksEngine(RocksReader):
             pieces.remove(unused)
         except Exception as error:
             raise self._failure(error, "flush data", database) from error
+        recent.end_flush(covered)
         self._flushed = max(self._flushed, cleared)
         self._cursors = []
 
-    def checkpoint(self, path: Path) -> None:
-        """A copy of the present state in hard links; flushes first, since there is no log."""
+    def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
+        """A copy in hard links. There is no log, so it flushes first, unless the files have all of the `accounts`.
+
+        A flush makes a file that overlaps those of all earlier ones, so every fourth leads to a compaction.
+        """
+        if accounts and self._recent.are_flushed(accounts) and self._link_flushed(path):
+            return
         self.flush()
         state = self.snapshot()  # it keeps the files of pieces
         try:
@@ -297,6 +309,17 @@ class RocksEngine(RocksReader):
             self._pieces.link_into(path)
             state.close()
         except Exception as error:
+            raise self._failure(error, f"make a checkpoint in {path}") from error
+
+    def _link_flushed(self, path: Path) -> bool:
+        database = self._database
+        try:
+            return link_flushed(
+                self.path,
+                path,
+                lambda: database is self._database and not self._retired and self._get is not closed_get,
+            )
+        except OSError as error:
             raise self._failure(error, f"make a checkpoint in {path}") from error
 
     def compact(self, start: bytes, end: bytes) -> None:

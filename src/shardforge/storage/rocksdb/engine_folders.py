@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -58,6 +59,28 @@ def remove_logs(folder: Path) -> None:
     """Remove RocksDB's own logs. They lack the writes that no mirror wanted, so nothing may be recovered from them."""
     for log in folder.glob("*.log"):
         log.unlink(missing_ok=True)
+
+
+def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
+    """Make a copy of what an instance has in files, without a sync. False: its files changed, and there is no copy.
+
+    RocksDB lists a file only when it is whole, and removes it only after the list says so.
+    So a list that has not grown meanwhile names only files that were linked. `is_open`: the folder is still its own.
+    """
+    copy.mkdir(mode=0o700)
+    with suppress(FileNotFoundError):
+        current = (folder / "CURRENT").read_bytes()
+        manifest = folder / current.decode("ascii", "replace").strip()
+        listed = manifest.read_bytes()
+        for file in folder.glob("*.sst"):
+            with suppress(FileNotFoundError):  # it was on the list no more
+                (copy / file.name).hardlink_to(file)
+        if manifest.stat().st_size == len(listed) and (folder / "CURRENT").read_bytes() == current and is_open():
+            (copy / manifest.name).write_bytes(listed)
+            (copy / "CURRENT").write_bytes(current)
+            return True
+    shutil.rmtree(copy)
+    return False
 
 
 def without_anchors(text: str) -> str:
