@@ -15,7 +15,7 @@
 These modules run in the process that makes the backup, not in a node. `Cluster` is the interface through which they
 call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.
 
-    by_workers    has bulk workers read the files of a full backup, and write those of a restore
+    by_workers    has bulk workers read the files of a backup, and write those of a restore
     table_copy    what comes with a single table, and which of its links are cut
     surroundings  the living objects that restored tables can use, and the others that are restored for them
     names         looks up and gives out names in the living database

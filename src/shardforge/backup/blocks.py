@@ -13,24 +13,17 @@ from __future__ import annotations
 
 import os
 import struct
-import sys
 from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 import msgspec
 
+from shardforge.encoding.compression import compressed, decompressed
 from shardforge.errors import QueryError, StorageError
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-LEVEL: Final = 1
-"""Zstandard's compression level. Level 3 takes twice the time and saves nothing on rows."""
 KEY_BYTES_MIN: Final = 32
 _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
@@ -87,7 +80,10 @@ class Codec:
 
     def seal(self, data: bytes, where: str) -> bytes:
         """The bytes to store."""
-        packed: bytes = zstd.compress(data, LEVEL)
+        return self.seal_compressed(compressed(data), where)
+
+    def seal_compressed(self, packed: bytes, where: str) -> bytes:
+        """The bytes to store, for data that is compressed already."""
         if self._cipher is None:
             return packed
         nonce = os.urandom(_NONCE_BYTES)
@@ -98,7 +94,7 @@ class Codec:
         try:
             if self._cipher is not None:
                 stored = self._cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())
-            data: bytes = zstd.decompress(stored)
+            data = decompressed(stored)
         except Exception as error:  # of two libraries, whose errors have nothing in common
             raise damaged(where) from error
         return data
@@ -124,9 +120,9 @@ class FileWriter:
         self._blocks: list[Block] = []
         self.size = 0
 
-    def add(self, data: bytes, first: bytes, last: bytes, count: int) -> None:
+    def add(self, data: bytes, first: bytes, last: bytes, count: int, *, is_compressed: bool) -> None:
         """One more block of pairs."""
-        stored = self._codec.seal(data, f"{self.where}:{self.size}")
+        stored = self._codec.seal_compressed(data if is_compressed else compressed(data), f"{self.where}:{self.size}")
         self._blocks.append(Block(self.size, len(stored), crc_of(stored), first, last, count))
         self._parts.append(stored)
         self.size += len(stored)

@@ -1,4 +1,4 @@
-"""The node's side of full backups and of restores: bulk workers do all that concerns single rows.
+"""The node's side of backups and of restores: bulk workers do all that concerns single rows.
 
     backup    links to a replica's files -> a worker chooses the versions -> pages
     restore   pages -> a worker gives new numbers and writes sorted files -> the shards' logs
@@ -16,10 +16,13 @@ from typing import Final
 
 from shardforge.backup.cluster import Page
 from shardforge.backup.plan import Plan
-from shardforge.errors import NetworkError, StorageError
+from shardforge.errors import DatabaseError, NetworkError, StorageError
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.scheduler.heap import reuse_blocks
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
+from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.messages import MadeFile, Packed, PagesRequest, Renumbered, RestoreRequest
 from shardforge.sql.bulk.sources import linked
 from shardforge.sql.bulk.workers import Work, Workers
@@ -34,6 +37,8 @@ SMALL_BYTES: Final = 2 << 20
 SMALL_BYTES_IN_PLACE: Final = 512
 """The same limit where no process is started, as in the simulator."""
 IDLE_SECONDS: Final = 30.0
+READ_PAGE: Final = Method("backup.page", tuple[Wanted, bytes], list[Page], 15.0, since=ClusterVersion.V0_5)
+"""The answer has no page if no worker can read it there."""
 _OF_THIS_NODE: Final = ("58000", "58030")
 """A worker has ended, or a disk has failed."""
 
@@ -76,7 +81,7 @@ def _small_bytes(workers: Workers) -> int:
 
 
 class FilePages:
-    """Reads the pages of full backups from the files of this node's replicas."""
+    """Has the pages of backups read from the files of a replica: of this process's, or else of the leader's."""
 
     def __init__(self, coordinator: Coordinator, history: History, workers: Workers) -> None:
         self._coordinator = coordinator
@@ -84,8 +89,42 @@ class FilePages:
         self._workers = workers
         self._waiting = _Waiting()
 
+    def serve(self) -> None:
+        """Read pages for other processes, which lack a replica of a shard that is led here."""
+        self._coordinator.membership.calls.answer(READ_PAGE, self._on_read)
+
+    async def _on_read(self, _sender: int, asked: tuple[Wanted, bytes]) -> list[Page]:
+        page = await self._read_here(*asked)
+        return [] if page is None else [page]
+
     async def read(self, wanted: Wanted, cursor: bytes) -> Page | None:
-        """Return the page at a cursor, or None if no worker can read its shard. Raises as `History.page` does."""
+        """Return the page at a cursor, or None if it is not for a worker. Raises as `History.page` does."""
+        place = Place.of(cursor)
+        if place.is_end:
+            return None
+        shard = self._coordinator.router.shard_of(place.key)
+        if wanted.after and place == Place(shard.descriptor.span.start):
+            return None  # most shards have few changes. A worker takes over where a page of rows ends inside a shard
+        return await self._read_here(wanted, cursor) or await self._read_at_leader(shard, wanted, cursor)
+
+    async def _read_at_leader(self, shard: Shard, wanted: Wanted, cursor: bytes) -> Page | None:
+        membership, host = self._coordinator.membership, self._coordinator.client.host
+        process = next((one for one, node in membership.roster.items() if node == shard.node != host.node), None)
+        if process is None or not membership.calls.are_understood(READ_PAGE):
+            return None
+        if (replica := host.find(shard.id)) is not None and replica.is_whole and self._is_small(replica):
+            return None
+        try:
+            pages = await membership.calls.to_process(process, READ_PAGE, (wanted, cursor))
+        except DatabaseError as error:  # the rows are asked of whoever leads by now, who refuses too if that is right
+            log.debug("node %s has read no page of a backup: %s", shard.node, error)
+            return None
+        return pages[0] if pages else None
+
+    def _is_small(self, replica: Replica) -> bool:
+        return replica.machine.size_bytes < _small_bytes(self._workers)
+
+    async def _read_here(self, wanted: Wanted, cursor: bytes) -> Page | None:
         try:
             work = self._waiting.take((wanted, cursor)) or await self._begin(wanted, Place.of(cursor))
             if work is None:
@@ -102,19 +141,16 @@ class FilePages:
         else:
             await work.close()
         end = await self._history.checked(wanted, [], behind)
-        return Page(packed.data, packed.count, packed.first, packed.last, end.cursor, end.passed)
+        return Page(packed.data, packed.count, packed.first, packed.last, end.cursor, end.passed, packed.count > 0)
 
     async def _begin(self, wanted: Wanted, place: Place) -> Work | None:
-        if wanted.after or place.is_end or not await self._history.is_applied(wanted.until):
+        if place.is_end or not await self._history.is_applied(wanted.until):
             return None
         shard = self._coordinator.router.shard_of(place.key)
         replica = self._coordinator.client.host.find(shard.id)
-        if replica is None or not replica.is_whole or replica.machine.size_bytes < _small_bytes(self._workers):
+        if replica is None or not replica.is_whole or self._is_small(replica) or not self._workers.available:
             return None
-        if replica.machine.engine.has_large_values:  # a worker would hold hundreds of them at once
-            return None
-        if not self._workers.available:
-            return None
+        reuse_blocks(2 * PAGE_BYTES)  # a page is copied several times on its way
         work = await self._workers.take()
         if await undone_by(self._give_copy(work, shard, wanted, place), work.close):
             return work
@@ -129,7 +165,7 @@ class FilePages:
         except MovedError:
             return False
         span, decided = (place.engine_key, end.engine_key), place.dealt_with(wanted.since)
-        await work.begin(PagesRequest(str(path), *span, end.cursor, decided, wanted.since, wanted.until, PAGE_BYTES))
+        await work.begin(PagesRequest(str(path), *span, end.cursor, place.key, decided, *wanted, PAGE_BYTES))
         return True
 
 

@@ -107,6 +107,8 @@ class Page(msgspec.Struct, frozen=True):
     """The place from which to go on; empty: this was the last page."""
     passed: float
     """About which part of all that is stored has been looked at."""
+    is_compressed: bool = False
+    """Whether `data` is compressed already, as a block of a backup is."""
 
 
 class Landing(msgspec.Struct, frozen=True):

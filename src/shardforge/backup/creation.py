@@ -39,11 +39,12 @@ from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.heap import REUSED_BYTES_MAX, reuse_blocks
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
-FILE_BYTES: Final = 32 << 20
-"""A file ends with the block that reaches this."""
+FILE_BYTES: Final = 24 << 20
+"""A file ends with the block that reaches this. So it fits into memory that the heap uses again."""
 FULL_SECONDS: Final = 7 * 86400
 """After this long a backup is a full one again, so that older ones can go."""
 CHAIN_MAX: Final = 24
@@ -342,6 +343,7 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
 
     if files and not cursor:
         return place
+    reuse_blocks(REUSED_BYTES_MAX)
     coming = read(cursor)
     try:
         while True:
@@ -352,13 +354,15 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
                 if cursor:
                     coming = read(cursor)
                 if page.count:
-                    await archive.run(partial(writer.add, page.data, page.first, page.last, page.count))
+                    block = page.data, page.first, page.last, page.count
+                    await archive.run(partial(writer.add, *block, is_compressed=page.is_compressed))
                 gauge.tell(len(page.data), page.passed)
                 if not cursor:
                     break
             data = await archive.run(partial(writer.finish, cursor))
             await archive.place.put(writer.where, data)
             files.append(File(writer.where.partition("/")[2], len(data), writer.count))
+            del data  # the next file takes its memory
             if not cursor:
                 gauge.end()
                 return _Place(name, started, files, b"")

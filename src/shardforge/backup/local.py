@@ -128,6 +128,10 @@ class LocalCluster:
         """The instance whose cluster this is."""
         return self._instance
 
+    def serve(self) -> None:
+        """Answer other processes that make backups. One object of each instance does that."""
+        self._pages.serve()
+
     # ---- backups ---------------------------------------------------------------------------------
 
     async def hold(self, name: str) -> Held:

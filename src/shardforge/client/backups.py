@@ -60,6 +60,7 @@ class RemoteCluster:
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
         """Fetch the page of the wanted row versions that begins at `cursor`."""
         request = pb.ReadHistoryRequest(after=wanted.after, since=wanted.since, until=wanted.until, cursor=cursor)
+        request.takes_compressed = True
         answer = await self._call("ReadHistory", request, CALL_SECONDS)
         parts, length = [answer.versions], len(answer.versions)
         while length < answer.page_bytes:
@@ -70,7 +71,8 @@ class RemoteCluster:
                 raise again("another node serves, which reads other pages")
             parts.append(answer.versions)
             length += len(answer.versions)
-        return Page(b"".join(parts), answer.count, answer.first_key, answer.last_key, answer.cursor, answer.passed)
+        keys = answer.first_key, answer.last_key
+        return Page(b"".join(parts), answer.count, *keys, answer.cursor, answer.passed, answer.compressed)
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
         """Send the backup's definitions, to begin the restore of that name or to go on with it."""

@@ -186,7 +186,9 @@ class Lifecycle:
         if incarnation is not None:
             log.info("this node has joined the others, and serves")
             incarnation.store.while_controller(partial(self._control, incarnation.store))
-            incarnation.store.while_controller(LocalCluster(incarnation.instance).cancel_abandoned)
+            backups = LocalCluster(incarnation.instance)
+            backups.serve()
+            incarnation.store.while_controller(backups.cancel_abandoned)
             self._sessions.serve(incarnation.instance)
             self._attempted(None)
             await self._end(await self._watch(incarnation.store))

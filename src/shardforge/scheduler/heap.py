@@ -13,6 +13,8 @@ LOOK_SECONDS: Final = 3.0
 GROWTH_BYTES: Final = 32 << 20
 TRIMS: Final = 3
 """Large work is freed little by little, so one trim would come too soon."""
+REUSED_BYTES_MAX: Final = 31 << 20
+"""glibc always takes a block of 32 MB from the system."""
 
 
 def trim() -> None:
@@ -20,6 +22,15 @@ def trim() -> None:
     malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if malloc_trim is not None:
         malloc_trim(0)
+
+
+def reuse_blocks(size: int) -> None:
+    """Let the heap use freed blocks of up to `size` bytes again. Fresh pages cost several times as much as a copy.
+
+    glibc does that for the largest block that it has taken back, and keeps twice as much at the end of each heap.
+    The pages of this block are never touched.
+    """
+    bytes(size)
 
 
 def resident_bytes() -> int:

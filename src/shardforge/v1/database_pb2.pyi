@@ -411,21 +411,23 @@ class ReleaseHistoryResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class ReadHistoryRequest(_message.Message):
-    __slots__ = ("after", "until", "since", "cursor", "offset")
+    __slots__ = ("after", "until", "since", "cursor", "offset", "takes_compressed")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     UNTIL_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    TAKES_COMPRESSED_FIELD_NUMBER: _ClassVar[int]
     after: int
     until: int
     since: int
     cursor: bytes
     offset: int
-    def __init__(self, after: _Optional[int] = ..., until: _Optional[int] = ..., since: _Optional[int] = ..., cursor: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
+    takes_compressed: bool
+    def __init__(self, after: _Optional[int] = ..., until: _Optional[int] = ..., since: _Optional[int] = ..., cursor: _Optional[bytes] = ..., offset: _Optional[int] = ..., takes_compressed: _Optional[bool] = ...) -> None: ...
 
 class ReadHistoryResponse(_message.Message):
-    __slots__ = ("versions", "page_bytes", "page_crc", "count", "first_key", "last_key", "cursor", "passed")
+    __slots__ = ("versions", "page_bytes", "page_crc", "count", "first_key", "last_key", "cursor", "passed", "compressed")
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     PAGE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PAGE_CRC_FIELD_NUMBER: _ClassVar[int]
@@ -434,6 +436,7 @@ class ReadHistoryResponse(_message.Message):
     LAST_KEY_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     PASSED_FIELD_NUMBER: _ClassVar[int]
+    COMPRESSED_FIELD_NUMBER: _ClassVar[int]
     versions: bytes
     page_bytes: int
     page_crc: int
@@ -442,7 +445,8 @@ class ReadHistoryResponse(_message.Message):
     last_key: bytes
     cursor: bytes
     passed: float
-    def __init__(self, versions: _Optional[bytes] = ..., page_bytes: _Optional[int] = ..., page_crc: _Optional[int] = ..., count: _Optional[int] = ..., first_key: _Optional[bytes] = ..., last_key: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., passed: _Optional[float] = ...) -> None: ...
+    compressed: bool
+    def __init__(self, versions: _Optional[bytes] = ..., page_bytes: _Optional[int] = ..., page_crc: _Optional[int] = ..., count: _Optional[int] = ..., first_key: _Optional[bytes] = ..., last_key: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., passed: _Optional[float] = ..., compressed: _Optional[bool] = ...) -> None: ...
 
 class BeginRestoreRequest(_message.Message):
     __slots__ = ("name", "catalog", "database", "table", "new_name", "list", "offset", "bytes_left")

@@ -14,6 +14,7 @@ from shardforge.backup import by_workers, creation, recovery
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import State
+from shardforge.encoding.compression import decompressed
 from shardforge.errors import NetworkError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.workloads.backups import memory_archive
@@ -28,6 +29,16 @@ from tests.inprocess import MEMORY, run, running_node, session_of
 
 BACK = Selection("shardforge", "t", "back")
 FILL = "INSERT INTO t SELECT g, md5(g::text) FROM generate_series({}, {}) g"
+
+
+async def pages_of(cluster: LocalCluster, wanted: Wanted) -> list[tuple[bytes, bytes]]:
+    found, cursor = [], b"k"
+    while cursor:
+        page = await cluster.read(wanted, cursor)
+        if page.count:
+            found += rows_of(decompressed(page.data) if page.is_compressed else page.data)
+        cursor = page.cursor
+    return found
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -68,10 +79,7 @@ async def test_a_worker_reads_the_versions_that_the_node_would(monkeypatch: pyte
             await run(session, f"UPDATE t SET v = '{step}' WHERE id % 3 = 0")
             await run(session, f"DELETE FROM t WHERE id % 10 = {step}")
         wanted = Wanted(Timestamp(0), moments[2], moments[4])
-        found, cursor = [], b"k"
-        while cursor:
-            page = await cluster.read(wanted, cursor)
-            found, cursor = found + (rows_of(page.data) if page.count else []), page.cursor
+        found = await pages_of(cluster, wanted)
         assert found == (await store.history.page(wanted, b"", 1 << 20)).pairs
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp as TimestampMessage
+from msgspec.structs import replace
 
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive, Backup
@@ -16,6 +18,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import PART_BYTES, Parts
+from shardforge.encoding.compression import decompressed
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.server.grpc.execution import Caller
@@ -139,6 +142,8 @@ async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     page = parts.page(wanted, request.cursor) if request.offset else None
     if page is None:
         page = await cluster.read(wanted, request.cursor)
+        if page.is_compressed and not request.takes_compressed:
+            page = replace(page, data=await asyncio.to_thread(decompressed, page.data), is_compressed=False)
         parts.keep(wanted, request.cursor, page)
     return answer(
         pb.ReadHistoryResponse(
@@ -150,6 +155,7 @@ async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
             last_key=page.last,
             cursor=page.cursor,
             passed=page.passed,
+            compressed=page.is_compressed,
         )
     )
 

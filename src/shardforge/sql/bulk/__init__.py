@@ -9,6 +9,7 @@
     checking  tests a constraint on stored rows
     formulas  carries expressions to a worker; `evaluation` computes them there, for the `distinct` rows of a block
     columns   reads stored rows as Arrow columns, for the columnar copy
+    paging    makes the pages of a backup
     sources   copies engines, or fetches pages from other nodes; `stored` reads both in the worker
     amounts   asks the leaders of shards how many rows and bytes they have
     encoding  only makes rows, which a session then writes

@@ -237,7 +237,7 @@ class ColumnsRequest(msgspec.Struct, frozen=True, tag=True):
 
 
 class PagesRequest(msgspec.Struct, frozen=True, tag=True):
-    """The versions of a full backup, read from the copy of an engine, become pages."""
+    """The versions of a backup, read from the copy of an engine, become pages."""
 
     path: str
     start: bytes
@@ -245,11 +245,14 @@ class PagesRequest(msgspec.Struct, frozen=True, tag=True):
     """These two are keys of the engine."""
     behind: bytes
     """The cursor behind the last page."""
+    key: bytes
+    """The user key at which `start` lies."""
     decided: bytes
     """A key whose newest version up to `since` lies before `start`; empty: there is none."""
+    after: int
     since: int
     until: int
-    """Of each row the newest version up to `since` is wanted, and all later ones up to `until`."""
+    """These three say which versions are wanted, as in `history.Wanted`."""
     page_bytes: int
 
 
@@ -257,6 +260,7 @@ class Packed(msgspec.Struct, frozen=True):
     """A page of such a job."""
 
     data: bytes
+    """Compressed; empty if the page has no pair."""
     count: int
     first: bytes
     last: bytes

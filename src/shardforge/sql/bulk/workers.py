@@ -44,11 +44,12 @@ from shardforge.sql.bulk.messages import (
 from shardforge.storage.files import NoSpaceError, failure
 
 if TYPE_CHECKING:
-    from shardforge.sql.bulk.backups import Paging, Restoring
+    from shardforge.sql.bulk.backups import Restoring
     from shardforge.sql.bulk.checking import Checking
     from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode
     from shardforge.sql.bulk.jobs import Copying, Load
+    from shardforge.sql.bulk.paging import Paging
 
 T = TypeVar("T")
 
@@ -98,10 +99,14 @@ class Worker(Protocol):
 
 
 def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns | Paging | Restoring | Digesting:
-    if isinstance(request, PagesRequest | RestoreRequest):
-        from shardforge.sql.bulk.backups import Paging, Restoring
+    if isinstance(request, PagesRequest):
+        from shardforge.sql.bulk.paging import Paging
 
-        return Paging(request) if isinstance(request, PagesRequest) else Restoring(request)
+        return Paging(request)
+    if isinstance(request, RestoreRequest):
+        from shardforge.sql.bulk.backups import Restoring
+
+        return Restoring(request)
     from shardforge.sql.bulk.checking import Checking  # loads numpy and pyarrow
     from shardforge.sql.bulk.columns import Columns
     from shardforge.sql.bulk.encoding import Encode
@@ -186,7 +191,7 @@ class Process:
         """Tell the process that its job is over."""
         self._ask("end", ())
 
-    def _ask(self, method: str, arguments: tuple[Any, ...]) -> bytes:
+    def _ask(self, method: str, arguments: tuple[Any, ...]) -> memoryview:
         out, back = self._process.stdin, self._process.stdout
         assert out is not None, "a pipe"
         assert back is not None, "a pipe"
@@ -202,7 +207,7 @@ class Process:
             if "No space left" in reason:
                 raise NoSpaceError("could not write a file: No space left on device", detail=reason)
             raise WorkerError(f"bulk work failed: {reason}", "XX000")
-        return answer[1:]
+        return memoryview(answer)[1:]
 
     def stop(self) -> None:
         """Kill the process, and close its pipes."""

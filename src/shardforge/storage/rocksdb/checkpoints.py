@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
+
+import rocksdict
 
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import CHECKPOINT_NAME, MemoryEngine
@@ -29,9 +32,11 @@ class CopiedFile(NamedTuple):
 class Copy:
     """An engine that nobody writes to. It is opened only when it is asked, which takes as long as a small job."""
 
-    def __init__(self, path: Path, files: list[CopiedFile] | None) -> None:
+    def __init__(self, path: Path, files: list[CopiedFile] | None, large: Sequence[bytes] = ()) -> None:
         self.files = files
-        """The files that together hold all pairs as they are; None: only the engine knows."""
+        """The files that together hold all pairs; None: only the engine knows."""
+        self.large = large
+        """The keys for which the files have stubs in the place of large values, in order."""
         self._path = path
         self._engine: Engine | None = None
 
@@ -53,18 +58,21 @@ class Copy:
 
 def open_copy(path: Path) -> Copy:
     """The engine whose copy is in a folder."""
-    return Copy(path, None if (path / CHECKPOINT_NAME).exists() else _whole_files(path))
-
-
-def _whole_files(folder: Path) -> list[CopiedFile] | None:
-    """The data files of a database that nobody writes to; None if they have stubs in the place of large values."""
+    if (path / CHECKPOINT_NAME).exists():
+        return Copy(path, None)
     try:
-        with read_only(folder) as database:
-            stubs = database.iter(until(STUBS_END))
-            stubs.seek(STUBS)
-            stubs.status()
-            has_stubs = stubs.valid()
-            del stubs  # it would keep the database open
-            return None if has_stubs else [CopiedFile(*file) for file in live_files(database, folder)]
+        with read_only(path) as database:
+            return Copy(path, [CopiedFile(*file) for file in live_files(database, path)], _large_keys(database))
     except Exception:  # noqa: BLE001 - rocksdict has no class for them. The engine says what is wrong, when it is asked
-        return None
+        return Copy(path, None)
+
+
+def _large_keys(database: rocksdict.Rdict) -> list[bytes]:
+    stubs = database.iter(until(STUBS_END))
+    stubs.seek(STUBS)
+    found = []
+    while stubs.valid():
+        found.append(stubs.key()[len(STUBS) :])
+        stubs.next()
+    stubs.status()
+    return found

@@ -84,7 +84,7 @@ def joined_rows(parts: Sequence[Rows]) -> Rows:
     """One after the other."""
     data, starts, ends, size = [], [], [], 0
     for part in parts:
-        first, last = int(part.starts[0]), int(part.ends[-1])
+        first, last = int(part.starts.min()), int(part.ends.max())
         data.append(part.data[first:last])
         starts.append(part.starts + (size - first))
         ends.append(part.ends + (size - first))

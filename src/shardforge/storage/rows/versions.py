@@ -9,7 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.storage.rows.rowblocks import Rows
+from shardforge.storage.rows.rowblocks import MARGIN, Rows, of_matrix
 from shardforge.storage.sst.pairs import Pairs
 
 _TOP: Final = (1 << 64) - 1
@@ -44,17 +44,34 @@ def _suffixes(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
     return np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8].astype(np.uint64)
 
 
-def kept_between(engine_keys: pa.Array, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
-    """The places of the rows that a reader at `since` sees, and of all later versions up to `until`.
+def timestamps_of(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
+    """The timestamp of each version."""
+    return ~_suffixes(engine_keys) >> np.uint64(1)
 
-    `decided` is a key of which that reader has met a version before these.
+
+def kept_between(engine_keys: pa.Array, after: int, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
+    """The places of each key's newest version up to `since`, if it is later than `after`, and of all up to `until`.
+
+    With `after` 0, such a newest version is left out if it is a tombstone.
+    `decided` is a key whose newest version up to `since` lies before these.
     """
     times, keys = _suffixes(engine_keys), pc.binary_slice(engine_keys, 1, -8)
     is_old = times >= np.uint64(_TOP - (since << 1 | 1))
     is_later = ~is_old & (times >= np.uint64(_TOP - (until << 1 | 1)))
     again = pc.equal(keys[1:], keys[:-1]).to_numpy(zero_copy_only=False)
     is_hidden = np.concatenate(([keys[0].as_py() == decided], again & is_old[:-1]))
-    return np.flatnonzero(is_later | (is_old & ~is_hidden & (times & np.uint64(1) == 1)))
+    is_news = times < np.uint64(_TOP - (after << 1 | 1)) if after else times & np.uint64(1) == 1
+    return np.flatnonzero(is_later | (is_old & ~is_hidden & is_news))
+
+
+def tombstones_of(remembered: Pairs) -> Pairs:
+    """Remembered deletions as the tombstones that they were, as `mvcc.deletions` makes them one by one."""
+    data, starts, _ = remembered.values
+    times = np.ndarray((len(data) - 7,), ">u8", data, strides=(1,))[starts].astype(np.uint64)
+    suffixes = (~(times << np.uint64(1) | np.uint64(1))).astype(">u8").view(np.uint8).reshape(-1, 8)
+    keys = pc.binary_join_element_wise(pc.binary_replace_slice(remembered.keys, 0, 1, b"v"), of_matrix(suffixes), b"")
+    nowhere = np.zeros(len(keys), np.int64)
+    return Pairs(keys, Rows(np.zeros(MARGIN, np.uint8), nowhere, nowhere))
 
 
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:

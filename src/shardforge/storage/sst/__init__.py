@@ -2,5 +2,5 @@
 
 `writer` makes files away from the engine, which then links them in whole. `reader` reads many blocks of a file at once,
 and `pairs` turns them into columns. `long_scans` reads a span of an engine's checkpoint that way where it is quicker,
-and through RocksDB otherwise.
+and through RocksDB otherwise. `newest` notes the newest timestamp of each file, for incremental backups.
 """

@@ -1,44 +1,56 @@
 """Long spans of an engine's copy as columns, from its files where that is quicker.
 
 The versions of one key may lie in several files. So the files are read side by side, each up to a key that all of them
-have reached. What they have up to there counts, unless something is removed there, or written twice: then the engine
-is asked, which knows what is newer.
+have reached. What they have up to there counts, unless something is removed there, written twice, or stored in
+pieces. Then the engine is asked for that stretch, as it knows what is newer.
 """
 
 from __future__ import annotations
 
 import logging
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.storage.engine import Engine
-from shardforge.storage.rocksdb.checkpoints import CopiedFile, Copy
+from shardforge.storage.engine import Engine, Pair
+from shardforge.storage.rocksdb.checkpoints import Copy
+from shardforge.storage.rocksdb.snapshot import some
 from shardforge.storage.rows.key_order import order_of
 from shardforge.storage.rows.rowblocks import joined_rows
+from shardforge.storage.rows.versions import timestamps_of
+from shardforge.storage.sst.newest import versions_unless_older
 from shardforge.storage.sst.pairs import Pairs, UnusualError, pairs_of
 from shardforge.storage.sst.reader import Table
 
 log = logging.getLogger("shardforge.storage")
 
 
-def pairs_between(copy: Copy, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:
-    """The pairs of the span in key order; `size` at a time where the engine is asked."""
-    at, read = start, _of_files(copy.files, start, end)
+def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | None = None) -> Iterator[Pairs]:
+    """The pairs of the span in key order; `size` at a time where the engine is asked.
+
+    With `after`, the span has only versions, and only those later than `after` are right. Of the others some may be
+    missing, and removed ones may appear. The files note their newest timestamps meanwhile (`newest`).
+    """
+    at, read = start, _of_files(copy, start, end, after)
     while True:
         try:
-            found, last = next(read)
+            parts, last, is_plain = next(read)
+            found = _merged(parts) if is_plain else None
         except StopIteration:
             return
         except Exception as error:  # noqa: BLE001 - RocksDB reads its files in any case, and says if they are damaged
             if not isinstance(error, UnusualError):
                 log.warning("the quick reader of data files failed, and RocksDB reads them instead: %r", error)
             break
-        if found is None:
-            yield from _asked(copy.engine, at, last + b"\x00", size)
-        else:
+        if found is not None:
             yield found
+        elif after:  # a scan would also read the files that were passed over
+            yield from in_columns(_later(copy.engine, parts, after), size)
+        else:
+            yield from _asked(copy.engine, at, last + b"\x00", size)
         at = last + b"\x00"
     yield from _asked(copy.engine, at, end, size)
 
@@ -47,26 +59,53 @@ def _asked(engine: Engine, start: bytes, end: bytes, size: int) -> Iterator[Pair
     return map(pairs_of, engine.batches(start, end, size))
 
 
-def _of_files(files: Sequence[CopiedFile] | None, start: bytes, end: bytes) -> Iterator[tuple[Pairs | None, bytes]]:
-    """The files' pairs up to some key, and that key; None: the engine has to be asked. Raises: UnusualError."""
-    if files is None:
+def _later(engine: Engine, parts: Sequence[Pairs], after: int) -> Iterator[Pair]:
+    """What the engine has under those keys of the parts that are later than `after`."""
+    later = [part.keys.filter(pa.array(timestamps_of(part.keys) > np.uint64(after))) for part in parts]
+    for key in sorted({key for keys in later for key in keys.to_pylist()}):
+        if (value := engine.get(key)) is not None:
+            yield key, value
+
+
+def in_columns(pairs: Iterator[Pair], size: int) -> Iterator[Pairs]:
+    """Turn pairs into columns, `size` at a time, or fewer where they are large."""
+    while batch := some(pairs, size):
+        yield pairs_of(batch)
+
+
+def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterator[tuple[list[Pairs], bytes, bool]]:
+    """Yield what `side_by_side` does, and whether no stub and no removed span lies there. Raises: UnusualError."""
+    if copy.files is None:
         raise UnusualError
-    touched = sorted((first, last, path) for path, first, last in files if first < end and start <= last)
-    waiting = [(first, Table(path)) for first, _, path in reversed(touched)]
-    if any(first < end and start < last for _, table in waiting for first, last in table.removed()):
-        raise UnusualError
+    tables = [(file, Table(file.path)) for file in copy.files if file.first < end and start <= file.last]
+    removed = [span for _, table in tables for span in table.removed()]
+    if after is None:
+        sources = [(file.first, table.pairs(start, end)) for file, table in tables]
+    else:
+        sources = [(file.first, versions_unless_older(file, table, start, end, after)) for file, table in tables]
+    at = start
+    for parts, last in side_by_side(sources):
+        behind = last + b"\x00"
+        has_stubs = bisect_left(copy.large, at) < bisect_left(copy.large, behind)
+        yield parts, last, not has_stubs and not any(low < behind and at < high for low, high in removed)
+        at = behind
+
+
+def side_by_side(sources: Sequence[tuple[bytes, Iterator[Pairs]]]) -> Iterator[tuple[list[Pairs], bytes]]:
+    """Yield what some sorted sources have up to a key, and that key. Each source comes with a bound below its keys."""
+    waiting = sorted(sources, key=lambda source: source[0], reverse=True)
     reading: list[_FileReader] = []
     while True:
         reading = [one for one in reading if one.more()]
         last = min((one.last for one in reading), default=None)
         while waiting and (last is None or waiting[-1][0] <= last):
-            one = _FileReader(waiting.pop()[1].pairs(start, end))
+            one = _FileReader(waiting.pop()[1])
             if one.more():
                 reading.append(one)
                 last = one.last if last is None else min(last, one.last)
         if last is None:
             return
-        yield _merged([part for one in reading if (part := one.taken(last)).keys]), last
+        yield [part for one in reading if (part := one.taken(last)).keys], last
 
 
 class _FileReader:
@@ -102,12 +141,15 @@ def _merged(parts: Sequence[Pairs]) -> Pairs | None:
     """Parts of several files as one; None: only the engine knows what counts."""
     if not all(part.plain for part in parts):
         return None
+    found = in_order(parts)
+    is_repeated = len(parts) > 1 and pc.any(pc.equal(found.keys[:-1], found.keys[1:])).as_py()
+    return None if is_repeated else found
+
+
+def in_order(parts: Sequence[Pairs]) -> Pairs:
+    """Merge some sorted parts."""
     if len(parts) == 1:
         return parts[0]
     keys, values = pa.concat_arrays([part.keys for part in parts]), joined_rows([part.values for part in parts])
     order = order_of(keys)
-    if order is not None:
-        keys, values = keys.take(pa.array(order)), values.taken(order)
-        if pc.any(pc.equal(keys[:-1], keys[1:])).as_py():
-            return None
-    return Pairs(keys, values)
+    return Pairs(keys, values) if order is None else Pairs(keys.take(pa.array(order)), values.taken(order))

@@ -29,8 +29,8 @@ from shardforge.versions import ClusterVersion
 PAIRS_A_TURN: Final = 1000
 """About a millisecond of the event loop."""
 _EVERYTHING: Final = ((KEY_SPACE_START, KEY_SPACE_END),)
-LOOK_BYTES: Final = 32 << 20
-"""A page ends after so much was looked at, so that it comes in time also where little has changed."""
+LOOK_BYTES: Final = 2 << 20
+"""A page ends after so much was looked at. Then a worker can take the rest of the shard, however little is wanted."""
 
 
 class Wanted(NamedTuple):
@@ -90,8 +90,8 @@ class History:
                 chosen = sorted(chosen + mvcc.deletions(deleted, after, until))
             found += chosen
             read = _size(pairs)
-            looked_at += read
-            size += read if len(chosen) == len(pairs) else _size(chosen)
+            looked_at += read + _size(deleted)
+            size += read if len(chosen) == len(pairs) and not deleted else _size(chosen)
             place = behind
             await yield_now()
         return await self.checked(wanted, found, place)
@@ -136,6 +136,8 @@ class History:
         while wanted.after and low < high:
             found = await shard.ask(self._call(low, high, wanted))
             deleted += found.pairs
+            if found.more and (key := deleted[-1][0][1:]) > place.key:  # all rows of a shard may have been deleted
+                return [pair for pair in pairs if pair[0] < Place(key).engine_key], Place(key), deleted[:-1]
             low = deleted[-1][0] + b"\x00" if found.more else high
             await yield_now()
         return pairs, behind, deleted

@@ -1,0 +1,139 @@
+"""The job of a worker for a backup: it makes pages of the versions in the copy of an engine.
+
+A page is a list of pairs in MessagePack, compressed as a block of the backup is. The node passes it on as bytes.
+An incremental backup reads only the keys that the copy's notes name, and only the files that may have later versions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shardforge.encoding.compression import compressed
+from shardforge.sql.bulk.messages import Packed, PagesRequest
+from shardforge.storage import mvcc
+from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage.rocksdb.checkpoints import Copy, open_copy
+from shardforge.storage.rows.rowblocks import Rows, of_matrix
+from shardforge.storage.rows.versions import kept_between, tombstones_of
+from shardforge.storage.sst.long_scans import in_columns, in_order, pairs_between, side_by_side
+from shardforge.storage.sst.pairs import Pairs
+
+ASKED_AT_ONCE: Final = 1024
+"""Where RocksDB has to read, it is asked for this many pairs."""
+SPANS_MAX: Final = 64
+"""Up to this many changed spans are read from the files. RocksDB seeks more of them in less time."""
+
+_LONG_LIST: Final = b"\xdd"
+_PAIR: Final = b"\x92"
+_LONG_BYTES: Final = 0xC6
+"""These three are marks of MessagePack. The long forms are followed by a length of four bytes."""
+_HEAD: Final = np.dtype([("mark", np.uint8), ("length", ">u4")])
+
+
+class Paging:
+    """Reads the versions of a backup from the copy of an engine."""
+
+    def __init__(self, request: PagesRequest) -> None:
+        self._pages = _pages(request)
+
+    def page(self) -> Packed:
+        """Return the next page."""
+        return next(self._pages)
+
+    def close(self) -> None:
+        """Let go of the copy."""
+        self._pages.close()
+
+
+def _pages(request: PagesRequest) -> Generator[Packed, None, None]:
+    """Each page ends when `page_bytes` were looked at, so it comes in time also among versions that are not wanted."""
+    opened, decided = open_copy(Path(request.path)), request.decided
+    found: list[tuple[pa.Array, pa.Array]] = []
+    room = request.page_bytes
+    with closing(opened):
+        for pairs in _candidates(opened, request):
+            sizes = np.cumsum(pairs.values.ends - pairs.values.starts + pairs.keys.nbytes // len(pairs.keys))
+            at = before = 0
+            while at < len(sizes):
+                end = min(len(sizes), int(np.searchsorted(sizes, before + room)) + 1)
+                part = pairs.part(at, end)
+                places = kept_between(part.keys, request.after, request.since, request.until, decided)
+                if len(places):
+                    found.append((part.keys.take(pa.array(places)), _column(part.values.taken(places))))
+                last: bytes = part.keys[-1].as_py()
+                decided = mvcc.key_of(last) if mvcc.seen_by(last, request.since) else b""
+                room -= int(sizes[end - 1]) - before
+                at, before = end, int(sizes[end - 1])
+                if room <= 0:
+                    yield _packed(found, last)
+                    found, room = [], request.page_bytes
+    yield _packed(found, request.behind)
+
+
+def _candidates(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
+    """Versions in the order of their keys, among which are all that are wanted."""
+    versions = _versions(copy, request.start, request.end, min(request.after, request.since))
+    if not request.after:
+        return versions
+    return (in_order(parts) for parts, _ in side_by_side([(b"", versions), (b"", _deletions(copy, request))]))
+
+
+def _versions(copy: Copy, start: bytes, end: bytes, after: int) -> Iterator[Pairs]:
+    if not after:
+        yield from pairs_between(copy, start, end, ASKED_AT_ONCE, after)
+        return
+    spans = ChangeNotes(copy.engine).changed_spans(after, ())
+    if len(spans) > SPANS_MAX:
+        yield from in_columns(pairs_within(copy.engine, spans, start, end), ASKED_AT_ONCE)
+        return
+    for span in spans:
+        low, high = mvcc.versions_of(*span)
+        if max(low, start) < min(high, end):
+            yield from pairs_between(copy, max(low, start), min(high, end), ASKED_AT_ONCE, after)
+
+
+def _deletions(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
+    """The remembered deletions, as the tombstones that they were."""
+    for remembered in pairs_between(copy, *mvcc.deletions_span(request.key, request.end[1:]), ASKED_AT_ONCE):
+        found = tombstones_of(remembered)
+        if (first := found.below(request.start)) < len(found.keys):
+            yield found.part(first, len(found.keys))
+
+
+def _column(rows: Rows) -> pa.Array:
+    """Values as a column. In the order of their places, they and the gaps between them are a column already."""
+    order = np.lexsort((rows.ends, rows.starts))
+    offsets = np.stack((rows.starts[order], rows.ends[order]), axis=1).astype(np.int32).ravel()
+    spaced = pa.Array.from_buffers(
+        pa.binary(), len(offsets) - 1, [None, pa.py_buffer(offsets), pa.py_buffer(rows.data)]
+    )
+    places = np.empty(len(order), np.int64)
+    places[order] = np.arange(0, len(offsets), 2)
+    return spaced.take(pa.array(places))
+
+
+def _heads(column: pa.Array) -> pa.Array:
+    """What MessagePack writes before each value of a column."""
+    heads = np.empty(len(column), _HEAD)
+    heads["mark"], heads["length"] = _LONG_BYTES, pc.binary_length(column).to_numpy()
+    return of_matrix(heads.view(np.uint8).reshape(len(column), -1))
+
+
+def _packed(parts: Sequence[tuple[pa.Array, pa.Array]], behind: bytes) -> Packed:
+    """The page of some columns of keys and values."""
+    if not parts:
+        return Packed(b"", 0, b"", b"", behind)
+    count = sum(len(keys) for keys, _ in parts)
+    pieces = [_LONG_LIST, count.to_bytes(4)]
+    for keys, values in parts:
+        pairs = pc.binary_join_element_wise(_PAIR, _heads(keys), keys, _heads(values), values, b"")
+        _, offsets, data = pairs.buffers()
+        pieces.append(data[: int(np.frombuffer(offsets, np.int32)[len(pairs)])])
+    return Packed(compressed(b"".join(pieces)), count, parts[0][0][0].as_py(), parts[-1][0][-1].as_py(), behind)

@@ -1,0 +1,65 @@
+"""The newest timestamp in one of RocksDB's files, by which an incremental backup passes the file over.
+
+RocksDB's binding cannot collect it while a file is written. So the first backup that reads all versions of a file notes
+it in an extended attribute. A file never changes, and all links to it share the attribute. So the note outlives a
+restart and a split, and ends with its file. Without the attribute, as on a file system that has none, the file is read.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from shardforge.ids import INFINITY
+from shardforge.storage.rocksdb.checkpoints import CopiedFile
+from shardforge.storage.rows.versions import timestamps_of
+from shardforge.storage.sst.pairs import Pairs
+from shardforge.storage.sst.reader import Table
+
+_ATTRIBUTE: Final = "user.shardforge.newest"
+_VERSIONS: Final = b"v"
+_VERSIONS_END: Final = b"w"
+
+log = logging.getLogger("shardforge.storage")
+
+
+def versions_unless_older(file: CopiedFile, table: Table, start: bytes, end: bytes, after: int) -> Iterator[Pairs]:
+    """Yield a file's entries in a span of versions, unless the file is known to have none later than `after`."""
+    known = _noted(file.path)
+    if known <= after:
+        return
+    newest = 0
+    for pairs in table.pairs(start, end):
+        newest = max(newest, int(timestamps_of(pairs.keys).max()))  # a removal counts as the version that it removes
+        yield pairs
+    if known == INFINITY and not _has_versions_outside(file, table, start, end):
+        _note(file.path, newest)
+
+
+def _has_versions_outside(file: CopiedFile, table: Table, start: bytes, end: bytes) -> bool:
+    if _VERSIONS <= file.first < start or end <= file.last < _VERSIONS_END:
+        return True
+    before = file.first < start and next(table.pairs(_VERSIONS, start), None) is not None
+    return before or (end <= file.last and next(table.pairs(end, _VERSIONS_END), None) is not None)
+
+
+def _noted(path: Path) -> int:
+    """The timestamp that was noted, or INFINITY."""
+    if sys.platform != "linux":
+        return INFINITY
+    try:
+        return int(os.getxattr(path, _ATTRIBUTE))
+    except (OSError, ValueError):
+        return INFINITY
+
+
+def _note(path: Path, newest: int) -> None:
+    if sys.platform == "linux":
+        try:
+            os.setxattr(path, _ATTRIBUTE, b"%d" % newest)
+        except OSError as error:
+            log.debug("the newest timestamp of a file is not noted: %s", error)
