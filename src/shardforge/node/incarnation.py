@@ -63,7 +63,7 @@ def _columnar(
     directory = None if spill.directory is None else spill.directory / "columns"
     copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill, instance.budget)
     instance.budget.users["columns"] = lambda: copy.memory
-    keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits)
+    keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits, renewer.resting)
     return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())
 
 

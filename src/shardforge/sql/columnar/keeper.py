@@ -33,6 +33,8 @@ FOLD_SECONDS = 10.0
 SHRINK_SECONDS = 30.0
 SHRINK_BUSY_SECONDS = 600.0
 """How often it looks for space to give back: when the node is quiet, and when it never is."""
+SAMPLE_SECONDS = 30.0
+"""A copy that nobody has asked for waits at most so long for its table's statistics."""
 ASKED_SECONDS = 3600.0
 """For so long after a query has asked for a table, it is watched whatever that costs."""
 UNASKED_CHANGES: Final = 1000
@@ -55,8 +57,11 @@ class Keeper:
         usage: Usage,
         clock: Clock,
         commits: Callable[[], int],
+        sampled: asyncio.Event,
     ) -> None:
-        """`commits` counts those at this node's leaders."""
+        """`commits` counts those at this node's leaders. `sampled` is set while no table waits for statistics."""
+        self._sampled = sampled
+        self._catalog = catalog
         self._commits = commits
         self._is_alone = catalog.coordinator.client.is_alone
         self._copy = copy
@@ -211,9 +216,19 @@ class Keeper:
             if is_quiet:
                 tables.note_look(number, inserted)
             if not table.temporary_session and self._copy.backlog(table) is None and await self._is_large(table):
+                await self._statistics_of(table)
                 task = self._copy.prepare(table)
                 if task is not None:
                     await asyncio.wait([task])
+
+    async def _statistics_of(self, table: Table) -> None:
+        """Wait for the first sample of a table's rows. Without one, its wide columns would be copied too."""
+        end = self._copy.now() + SAMPLE_SECONDS
+        while self._is_alone() and not self._sampled.is_set() and self._copy.now() < end:
+            found = self._catalog.statistics_of(table)
+            if found is not None and found.rows:
+                return
+            await self._clock.sleep(TICK_SECONDS)
 
     async def _is_large(self, table: Table) -> bool:
         rows = await self._estimated_rows(table, AHEAD_ROWS)

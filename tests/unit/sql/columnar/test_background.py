@@ -42,8 +42,9 @@ def inserted(monkeypatch):
     return sizes
 
 
-def on_node(test, directory=None, **settings):
+def on_node(test, directory=None, *, auto_analyze=False, **settings):
     config = replace(MEMORY, columns=replace(MEMORY.columns, **{"rows_min": 100, "wait_ms": 60_000, **settings}))
+    config = replace(config, sql=replace(config.sql, auto_analyze=auto_analyze))
     if directory is not None:
         config = replace(
             config,
@@ -361,6 +362,17 @@ def test_a_default_that_duckdb_cannot_hold_leaves_the_other_columns_usable(colum
         assert await run(session, "SELECT count(odd) FROM sale") == [(ROWS,)]
 
     on_node(test)
+
+
+def test_a_copy_that_nobody_has_asked_for_waits_to_learn_which_columns_are_wide(monkeypatch):
+    async def test(node, session):
+        copy = node.instance.columnar.copy
+        await run(session, "CREATE TABLE t AS SELECT g id, repeat('x', 300) story FROM generate_series(1, 1500) g")
+        await until(lambda: copy.watched)
+        assert [one.unused for one in copy.watched.values()] == [{2}]
+
+    monkeypatch.setattr(keeper, "AHEAD_ROWS", 1000)
+    on_node(test, auto_analyze=True)
 
 
 def test_a_wide_column_is_copied_only_once_a_query_has_used_it(tmp_path, inserted):
