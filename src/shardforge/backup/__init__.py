@@ -6,6 +6,7 @@
     ownership the cluster that may write to a place
     creation  makes one backup, or one at intervals
     state     combines several backups into the state at one moment
+    cutting   cuts the blocks of such a state into pages
     recovery  restores such a state into a cluster
     upkeep    verification and retention
     transfer  rows that are longer than a message

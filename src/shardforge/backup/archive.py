@@ -314,10 +314,10 @@ class Archive:
         stored = await self.place.part(name, block.offset, block.length)
         return await self.run(partial(blocks.read_block, self.codec, stored, block, name))
 
-    async def block(self, name: str, block: Block) -> bytes:
-        """A block's pairs in MessagePack. Raises StorageError XX001."""
+    async def packed(self, name: str, block: Block) -> bytes:
+        """A block's pairs, still compressed. Raises StorageError XX001."""
         stored = await self.place.part(name, block.offset, block.length)
-        return await self.run(partial(blocks.open_block, self.codec, stored, block, name))
+        return await self.run(partial(blocks.packed_block, self.codec, stored, block, name))
 
 
 def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:

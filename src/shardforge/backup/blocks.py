@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import google_crc32c
 import msgspec
 
-from shardforge.encoding.compression import compressed, decompressed
+from shardforge.encoding.compression import FrameError, compressed, decompressed
 from shardforge.errors import QueryError, StorageError
 
 if TYPE_CHECKING:
@@ -89,15 +89,25 @@ class Codec:
         nonce = os.urandom(_NONCE_BYTES)
         return nonce + self._cipher.encrypt(nonce, packed, where.encode())
 
+    def decrypt(self, stored: bytes, where: str) -> bytes:
+        """The compressed form of the data that was sealed at `where`. Raises StorageError XX001."""
+        if self._cipher is None:
+            return stored
+        try:
+            return self._cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())
+        except Exception as error:  # the library is loaded only with a key
+            raise damaged(where) from error
+
     def open(self, stored: bytes, where: str) -> bytes:
         """Open the data that was sealed at `where`. Raises StorageError XX001."""
-        try:
-            if self._cipher is not None:
-                stored = self._cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())
-            data = decompressed(stored)
-        except Exception as error:  # of two libraries, whose errors have nothing in common
-            raise damaged(where) from error
-        return data
+        return _decompressed(self.decrypt(stored, where), where)
+
+
+def _decompressed(packed: bytes, where: str) -> bytes:
+    try:
+        return decompressed(packed)
+    except FrameError as error:
+        raise damaged(where) from error
 
 
 def damaged(where: str) -> StorageError:
@@ -158,11 +168,11 @@ def read_index(codec: Codec, stored: bytes, crc: int, where: str) -> FileIndex:
 
 def read_block(codec: Codec, stored: bytes, block: Block, where: str) -> Pairs:
     """A block's pairs. Raises StorageError XX001."""
-    return _pairs.decode(open_block(codec, stored, block, where))
+    return _pairs.decode(_decompressed(packed_block(codec, stored, block, where), f"{where}:{block.offset}"))
 
 
-def open_block(codec: Codec, stored: bytes, block: Block, where: str) -> bytes:
-    """A block's pairs in MessagePack. Raises StorageError XX001."""
+def packed_block(codec: Codec, stored: bytes, block: Block, where: str) -> bytes:
+    """A block's pairs, still compressed. Raises StorageError XX001."""
     if len(stored) != block.length or crc_of(stored) != block.crc:
         raise damaged(f"{where}, at byte {block.offset}")
-    return codec.open(stored, f"{where}:{block.offset}")
+    return codec.decrypt(stored, f"{where}:{block.offset}")

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Final
 
-from shardforge.backup.cluster import Page
+from shardforge.backup.cluster import NO_WORKER, Page
 from shardforge.backup.plan import Plan
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.rpc.calls import Method
@@ -59,6 +59,10 @@ class _Waiting:
         work, timer = self._jobs.pop(name)
         timer.cancel()
         return work
+
+    def has(self, name: Hashable) -> bool:
+        """Whether a job waits under a name."""
+        return name in self._jobs
 
     async def keep(self, name: Hashable, work: Work) -> None:
         """Let a job wait for the next call. A job in place costs nothing to begin, so it ends now."""
@@ -182,11 +186,13 @@ class FileLanding:
         """The bytes that each attempt to restore has brought to this node."""
 
     def takes(self, attempt: int, size: int) -> bool:
-        """Count a page of a restore, and return whether the restore is large enough for a worker by now."""
+        """Count a page of a restore, and return whether it is one for a worker. `size` is without compression."""
         if not self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
             return False  # a leader of release 0.4.0 would mix the files of a page that comes to two nodes
         came = self._came[attempt] = self._came.get(attempt, 0) + size
-        return came > _small_bytes(self._workers)
+        small = _small_bytes(self._workers)
+        may_get_worker = self._turn.locked() or self._waiting.has(attempt) or self._workers.available
+        return size > small or (came > small and may_get_worker)
 
     async def write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
@@ -200,6 +206,8 @@ class FileLanding:
     async def _write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         async with self._turn:
             kept = self._waiting.take(attempt)
+            if kept is None and not self._workers.available:
+                raise StorageError("all workers of the node are busy", NO_WORKER, hint="Run the restore again later.")
             work = kept or await self._workers.take()
 
             async def store() -> int:

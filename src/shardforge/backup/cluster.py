@@ -19,6 +19,8 @@ from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
+NO_WORKER = "53400"
+"""The SQLSTATE of a page for which the node has no worker now. It is sent again until there is one."""
 PROTECTION_SECONDS = 900.0
 """How long old versions are kept for a backup that is not heard of."""
 DELETIONS_SECONDS = 35 * 86400.0

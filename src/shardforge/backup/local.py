@@ -40,7 +40,7 @@ from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
-from shardforge.sql.bulk.restored_pages import rows_of
+from shardforge.sql.bulk.restored_pages import new_rows, rows_of, size_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
@@ -190,7 +190,7 @@ class LocalCluster:
                 return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
             if state is None or state.finished:
                 state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
-                contents = await run_preemptible(Contents, rows_of(catalog))
+                contents = await run_preemptible(Contents, rows_of(catalog).items())
                 plan = await preemptible(Planner(self._catalog, contents).plan(wanted))
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
@@ -219,9 +219,9 @@ class LocalCluster:
             if _unfinished(await self._state(name)).attempt != planned.attempt:
                 raise _no_restore()
 
-        if self._landing.takes(planned.attempt, len(data)):
+        if self._landing.takes(planned.attempt, size_of(data)):
             return await self._landing.write(planned.attempt, planned.plan, data, check)
-        writes = sorted(planned.keys(rows_of(data)))
+        writes = new_rows(data, planned.keys)
 
         async def store() -> None:
             async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:

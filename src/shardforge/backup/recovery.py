@@ -18,13 +18,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 from shardforge.backup.archive import Archive
-from shardforge.backup.cluster import Cluster, Landing
+from shardforge.backup.cluster import NO_WORKER, Cluster, Landing
 from shardforge.backup.gauge import Gauge, Progress, silent
-from shardforge.backup.patience import patient
+from shardforge.backup.patience import BACKOFF, patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
 from shardforge.backup.state import Rows, State
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
+from shardforge.rpc.retry import retry
 
 BLOCKS_BYTES: Final = 6 << 20
 """A page of blocks ends when it has reached this size. Each one becomes a file."""
@@ -93,7 +94,9 @@ async def restore(
                 if len(sending) == UNDER_WAY:
                     position = await next_taken()
                 call = partial(cluster.write, name, data, position)
-                sending.append((last, count, asyncio.ensure_future(patient(call))))
+                sending.append(
+                    (last, count, asyncio.ensure_future(retry(partial(patient, call), BACKOFF, when=_lacks_worker)))
+                )
                 gauge.tell(len(data), state.passed)
         while sending:
             await next_taken()
@@ -110,6 +113,11 @@ async def restore(
     return Restored(state.time_us, total, [*notices, *landing.notices])
 
 
+def _lacks_worker(error: DatabaseError) -> bool:
+    """Other jobs may hold all workers for hours, and a restore waits for as long."""
+    return error.sqlstate == NO_WORKER
+
+
 def _name(archive: Archive, state: State, wanted: Selection) -> str:
     """A name that is the same for the same restore, so that it is found again."""
     what = (archive.header.place, state.at, wanted, [backup.id for backup in state.backups])
@@ -121,8 +129,8 @@ async def _pages(state: State, landing: Landing) -> AsyncGenerator[tuple[bytes, 
     spans = [(start, end) for start, end in landing.spans]
     if landing.takes_blocks:
         async with aclosing(state.blocks(spans, landing.position, BLOCKS_BYTES)) as pages:
-            async for page in pages:
-                yield _encode(page), 0, page.high
+            async for page, last in pages:
+                yield _encode(page), 0, last
         return
     async with aclosing(state.rows(spans, landing.position)) as parts:
         async for rows in parts:

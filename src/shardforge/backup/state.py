@@ -2,7 +2,7 @@
 
 Each backup is a sorted run of versions. They are read side by side, a block at a time, up to the smallest key to which
 all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
-A restore leaves the full backup's blocks closed, and sends them to a node's worker with the changes of their keys.
+Only the catalog is read that way, and the rows for a cluster of release 0.4.0. Others get blocks (`cutting`).
 """
 
 from __future__ import annotations
@@ -12,15 +12,14 @@ from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from datetime import datetime
-from operator import itemgetter
 from typing import TypeVar
 
 from shardforge.backup.archive import Archive, Backup, File, chain, moments, timeline_of
 from shardforge.backup.blocks import Block
+from shardforge.backup.cutting import Source, pages_of
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.state.descriptor import KEY_SPACE_END
 from shardforge.sql.bulk.restored_pages import Blocks
 from shardforge.storage import mvcc
 from shardforge.txn.feeds.history import PAIRS_A_TURN
@@ -41,6 +40,7 @@ class State:
         self.backups = backups
         """A full one, and those that continue it."""
         self.at = at
+        self._archive = archive
         ahead = max(1, _AHEAD // len(backups))
         self._runs = [_Run(archive, backup, at, ahead) for backup in backups]
 
@@ -88,31 +88,14 @@ class State:
             async for part in parts:
                 yield [(key, value) for key, value in part.items() if value is not None]
 
-    async def blocks(self, spans: Sequence[Bounds], behind: bytes, page_bytes: int) -> AsyncGenerator[Blocks, None]:
-        """The same rows as pages of about that size, for which no block of the full backup is taken apart.
-
-        The pages may have rows outside the spans too.
-        """
-        left, low = _left(spans, behind), behind
-        waiting: list[tuple[bytes, bytes | None]] = []
-        later = _merged(self._runs[1:], left)
-        async with aclosing(later), aclosing(self._runs[0].groups(left, page_bytes)) as groups:
-            async for blocks, high in groups:
-                changes: list[tuple[bytes, bytes | None]] = []
-                size = 0
-                while waiting := waiting or list((await anext(later, {})).items()):
-                    count = bisect_right(waiting, high, key=itemgetter(0))
-                    taken, waiting = waiting[:count], waiting[count:]
-                    changes += taken
-                    if waiting:
-                        break
-                    size += sum([len(key) + len(value or b"") for key, value in taken])
-                    if size >= page_bytes:  # the same blocks go with the next page too
-                        yield Blocks(self.at, low, changes[-1][0], blocks, changes)
-                        low, changes, size = changes[-1][0], [], 0
-                if (blocks or changes) and low < high:
-                    yield Blocks(self.at, low, high, blocks, changes)
-                    low = high
+    async def blocks(
+        self, spans: Sequence[Bounds], behind: bytes, page_bytes: int
+    ) -> AsyncGenerator[tuple[Blocks, bytes], None]:
+        """The same rows as pages of about that size, each with its last key. They may have rows outside the spans."""
+        sources = [run.packed(_left(spans, behind)) for run in self._runs]
+        async with aclosing(pages_of(sources, self._archive.run, behind, page_bytes)) as pages:
+            async for page, high in pages:
+                yield Blocks(self.at, page), high
 
 
 def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
@@ -196,19 +179,21 @@ class _Run:
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
         wanted: list[tuple[str, Block]] = []
+        before = b""
         for file in self._backup.files:
             name, blocks = await self._blocks(file)
             for block in blocks:
                 at = bisect_right(ends, block.first)  # the first span that does not end before it
-                if at < len(edges) and edges[at][0] <= block.last:
+                if at < len(edges) and edges[at][0] <= block.last and not _is_passed_over(block, before, self._at):
                     wanted.append((name, block))
+                before = block.last
         self.wanted_bytes, self.done_bytes = sum(block.length for _, block in wanted), 0
         return wanted
 
     async def _fetched(
         self, wanted: Sequence[tuple[str, Block]], fetch: Callable[[str, Block], Awaitable[T]]
-    ) -> AsyncGenerator[tuple[int, T], None]:
-        """Yield the place and the contents of each block, while the next ones are fetched."""
+    ) -> AsyncGenerator[tuple[Block, T], None]:
+        """Yield each block with its contents, while the next ones are fetched."""
         coming: list[asyncio.Future[T]] = []
         try:
             for position in range(len(wanted)):
@@ -217,29 +202,16 @@ class _Run:
                     coming.append(asyncio.ensure_future(fetch(name, block)))
                 found = await coming.pop(0)
                 self.done_bytes += wanted[position][1].length
-                yield position, found
+                yield wanted[position][1], found
         finally:
             for task in coming:
                 task.cancel()
 
-    async def groups(self, spans: Sequence[Bounds], page_bytes: int) -> AsyncGenerator[tuple[list[bytes], bytes], None]:
-        """Yield neighbouring blocks with their last key. At the end come no blocks, with a key behind all others.
-
-        The versions of a key stay together. Groups double up to `page_bytes`, so a restore soon has a position.
-        """
-        wanted = await self._wanted(spans)
-        group: list[bytes] = []
-        size = sent = 0
-        async with aclosing(self._fetched(wanted, self._archive.block)) as blocks:
-            async for position, data in blocks:
-                group.append(data)
-                size += len(data)
-                last = mvcc.key_of(wanted[position][1].last)
-                following = mvcc.key_of(wanted[position + 1][1].first) if position + 1 < len(wanted) else b""
-                if not following or (following != last and size >= min(sent, page_bytes)):
-                    yield group, last
-                    group, size, sent = [], 0, sent + size
-        yield [], KEY_SPACE_END
+    async def packed(self, spans: Sequence[Bounds]) -> Source:
+        """Yield the blocks that may have keys of the spans, as they are compressed."""
+        async with aclosing(self._fetched(await self._wanted(spans), self._archive.packed)) as blocks:
+            async for found in blocks:
+                yield found
 
     async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
         """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
@@ -253,6 +225,16 @@ class _Run:
                         rows = {key[1:-8]: value if key[-1] & 1 else None for key, value in newest}
                         if rows := _inside(rows, spans):
                             yield rows
+
+
+def _is_passed_over(block: Block, before: bytes, at: Timestamp) -> bool:
+    """Whether a block has only versions of one key, and not the one of that time. `before` is the version before it.
+
+    A row that was written a million times would else make one page of all its versions.
+    """
+    key = mvcc.key_of(block.last)
+    is_decided = mvcc.key_of(before) == key and mvcc.seen_by(before, at)
+    return mvcc.key_of(block.first) == key and (is_decided or not mvcc.seen_by(block.last, at))
 
 
 def _inside(rows: Versions, spans: Sequence[Bounds]) -> Versions:

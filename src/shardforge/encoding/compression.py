@@ -12,6 +12,9 @@ else:
 
 LEVEL: Final = 1
 """Level 3 takes twice the time and saves nothing on rows."""
+_MAGIC: Final = b"\x28\xb5\x2f\xfd"
+
+FrameError: Final = zstd.ZstdError
 
 
 def compressed(data: bytes) -> bytes:
@@ -20,7 +23,20 @@ def compressed(data: bytes) -> bytes:
     return frame
 
 
-def decompressed(frame: bytes) -> bytes:
-    """Undo `compressed`. Raises the library's error for other bytes."""
+def decompressed(frame: bytes | memoryview) -> bytes:
+    """Undo `compressed`. Raises FrameError for other bytes."""
     data: bytes = zstd.decompress(frame)
     return data
+
+
+def is_frame(data: memoryview) -> bool:
+    """Whether bytes begin as a frame does. No list in MessagePack does."""
+    return data[: len(_MAGIC)] == _MAGIC
+
+
+def decompressed_size(frame: memoryview) -> int:
+    """The length of `decompressed`, which a frame begins with. Raises FrameError."""
+    size: int | None = zstd.get_frame_info(frame).decompressed_size
+    if size is None or zstd.get_frame_size(frame) != len(frame):
+        raise FrameError("a frame does not tell its size")
+    return size

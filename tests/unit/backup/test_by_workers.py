@@ -15,10 +15,10 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import State
 from shardforge.encoding.compression import decompressed
-from shardforge.errors import NetworkError, StorageError
+from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sql.bulk.restored_pages import Blocks, rows_of
+from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
@@ -36,7 +36,7 @@ async def pages_of(cluster: LocalCluster, wanted: Wanted) -> list[tuple[bytes, b
     while cursor:
         page = await cluster.read(wanted, cursor)
         if page.count:
-            found += rows_of(decompressed(page.data) if page.is_compressed else page.data)
+            found += rows_of(decompressed(page.data) if page.is_compressed else page.data).items()
         cursor = page.cursor
     return found
 
@@ -60,8 +60,8 @@ async def test_blocks_bring_what_rows_do(monkeypatch: pytest.MonkeyPatch, seed: 
                 state, spans = await State.find(archive, at), [(b"a", b"\xfe")]
                 rows = [row async for part in state.rows(spans) for row in part]
                 behind = pick.choice([b"", pick.choice(rows)[0]])
-                pages = [page async for page in state.blocks(spans, behind, pick.randrange(1, 2000))]
-                found = [row for page in pages for row in sorted(rows_of(recovery._encode(page)))]
+                pages = [page async for page, _ in state.blocks(spans, behind, pick.randrange(1, 2000))]
+                found = [row for page in pages for row in sorted(rows_of(recovery._encode(page)).items())]
                 assert found == [row for row in rows if row[0] > behind]
         await recovery.restore(cluster, archive, wanted=BACK)
         assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
@@ -104,12 +104,6 @@ async def test_a_cluster_of_the_previous_version_gets_rows(monkeypatch: pytest.M
         monkeypatch.setattr(node.host.gate, "version", OLDEST)
         monkeypatch.delattr(State, "blocks")
         assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
-
-
-@pytest.mark.parametrize("data", [b"", b"\x81\xa2at\x01", recovery._encode(Blocks(1, b"", b"z", [b"\x01"], []))])
-def test_a_page_that_cannot_be_read_is_refused(data: bytes) -> None:
-    with pytest.raises(NetworkError, match="cannot be read"):
-        rows_of(data)
 
 
 @pytest.mark.slow

@@ -1,55 +1,109 @@
-"""The two forms of a restore's pages: a list of rows, or blocks of a backup as they were stored. PURE."""
+"""The two forms of a restore's pages: a list of rows, or blocks of backups as they were stored. PURE."""
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from operator import itemgetter
 from typing import Annotated, Final
 
 import msgspec
 
+from shardforge.encoding.compression import FrameError, decompressed, decompressed_size, is_frame
 from shardforge.errors import NetworkError
 from shardforge.ids import INFINITY
+from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 
+_VERSION_BYTES_MIN: Final = 10
+_key: Final = itemgetter(0)
+
 
 class Blocks(msgspec.Struct, frozen=True):
-    """The rows with low < key <= high at a timestamp. Since version 0.5."""
+    """The rows of a stretch of keys at a timestamp. Since version 0.5."""
 
     at: Annotated[int, msgspec.Meta(ge=0, le=INFINITY)]
-    low: bytes
-    high: bytes
-    blocks: list[bytes]
-    """Neighbouring blocks of a full backup, each a list of versions in MessagePack."""
-    changes: list[tuple[bytes, bytes | None]]
-    """What later backups say of these keys; None: the row is deleted."""
+    backups: list[list[memoryview]]
+    """What a full backup has of the keys, and then each one that continues it.
+
+    A block is a list of versions in MessagePack, which may be compressed.
+    """
 
 
 _decode_page: Final = msgspec.msgpack.Decoder(list[Pair] | Blocks).decode
-_decode_block: Final = msgspec.msgpack.Decoder(list[Pair]).decode
+_decode_form: Final = msgspec.msgpack.Decoder(list[msgspec.Raw] | Blocks).decode
+_decode_block: Final = msgspec.msgpack.Decoder(
+    list[tuple[Annotated[bytes, msgspec.Meta(min_length=_VERSION_BYTES_MIN)], bytes]]
+).decode
 
 
-def rows_of(data: bytes) -> list[Pair]:
-    """The rows of a page of either form, nearly in the order of their keys. Raises NetworkError 08P01."""
+def _unreadable(reason: object) -> NetworkError:
+    """The error for a page that no release sends."""
+    return NetworkError(f"rows of a restore cannot be read: {reason}")
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
     try:
+        yield
+    except (msgspec.MsgspecError, FrameError, RecursionError) as error:
+        raise _unreadable(error) from error
+
+
+def unpacked(block: memoryview) -> memoryview:
+    """A block without its compression. Raises NetworkError 08P01."""
+    with _reading():
+        return memoryview(decompressed(block)) if is_frame(block) else block
+
+
+def unpacked_size(block: memoryview) -> int:
+    """The length of `unpacked`, which a compressed block begins with. Raises NetworkError 08P01."""
+    with _reading():
+        return decompressed_size(block) if is_frame(block) else len(block)
+
+
+def size_of(data: bytes) -> int:
+    """The bytes of a page without compression. Raises NetworkError 08P01."""
+    with _reading():
+        page: list[msgspec.Raw] | Blocks = _decode_form(data)
+    if isinstance(page, list):
+        return len(data)
+    return sum(unpacked_size(block) for blocks in page.backups for block in blocks)
+
+
+def rows_of(data: bytes) -> dict[bytes, bytes]:
+    """The rows of a page of either form, nearly in the order of their keys. Raises NetworkError 08P01."""
+    with _reading():
         page: list[Pair] | Blocks = _decode_page(data)
-        return _rows_in(page) if isinstance(page, Blocks) else page
-    except msgspec.MsgspecError as error:
-        raise NetworkError(f"rows of a restore cannot be read: {error}") from error
+        if isinstance(page, list):
+            return dict(page)
+        rows: dict[bytes, bytes] = {}
+        for blocks in page.backups:
+            for key, value in changes_in(blocks, page.at):
+                if key[-1] & 1:
+                    rows[key[1:-8]] = value
+                else:
+                    rows.pop(key[1:-8], None)
+    return rows
 
 
-def _rows_in(page: Blocks) -> list[Pair]:
+def new_rows(data: bytes, keys: Keys) -> list[Pair]:
+    """The rows of a page with their new numbers, in order. Raises NetworkError 08P01."""
+    rows = rows_of(data)
+    try:
+        found = keys(rows.items())
+    except Exception as error:  # the codecs of all types trust what they read
+        raise _unreadable("one of them does not fit its table") from error
+    found.sort(key=_key)
+    if any(map(bytes.startswith, map(_key, found[1:]), map(_key, found))):
+        raise _unreadable("one key is the beginning of another")  # their versions would be out of order
+    return found
+
+
+def changes_in(blocks: Sequence[memoryview], at: int) -> list[Pair]:
+    """What one backup does to the state before it: each key's newest version up to a timestamp, or its tombstone."""
     versions: list[Pair] = []
-    for block in page.blocks:
-        versions += _decode_block(block)
-    start, end = (bisect_left(versions, bound + b"\x00", key=_user_key) for bound in (page.low, page.high))
-    rows = [(key[1:-8], value) for key, value in mvcc.newest_pairs(versions[start:end], 0, page.at)]
-    if not page.changes:
-        return rows
-    changed = dict(page.changes)
-    rows = [row for row in rows if row[0] not in changed]
-    return rows + [(key, value) for key, value in changed.items() if value is not None]
-
-
-def _user_key(pair: Pair) -> bytes:
-    return mvcc.key_of(pair[0])
+    for block in blocks:
+        versions += _decode_block(unpacked(block))
+    return mvcc.newest_pairs(versions, 1, at)

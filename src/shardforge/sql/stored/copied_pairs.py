@@ -35,6 +35,8 @@ class _Index(NamedTuple):
     """The function that converts a stored row to the new one; None when rows stay as they are."""
 
 
+_PLACE_AT: Final = {b"r": 1, b"h": 3}
+"""The offset of the place, by a key's letter. Behind a shard key it has to be searched for."""
 _MARKED_NULL: Final = 1
 _NUMERIC_CLASSES: Final = range(1, 7)
 
@@ -91,35 +93,37 @@ class Keys:
         """The pairs of the tables, which come in key order or nearly; others are left out."""
         found: list[tuple[bytes, bytes]] = []
         indexes = self._indexes
-        last, head, index = b"", b"", None
+        # Most keys begin as the one before, up to the end of the place. So do the keys of rows that entries hold.
+        old = new = old_row = new_row = b""
+        index: _Index | None = None
         for key, value in pairs:
-            letter = key[:1]
-            if letter == b"g":
-                at = self._at(key, self._shard_keys)
-                if at < 0:
-                    continue
-                index = indexes[key[at : at + 8]]
-                changed = key[:at] + index.place + key[at + 8 :]
-                last = b""
-            else:
-                width = 11 if letter == b"h" else 9
-                if key[:width] != last:
-                    last = key[:width]
-                    index = indexes.get(last[-8:])
-                    head = b"" if index is None else last[:-8] + index.place
+            if old and key.startswith(old):
                 if index is None:
                     continue
-                changed = head + key[width:]
-            if index.shard_key is not None:
-                found.append((changed, self._row(value, index.shard_key)))
+                changed = new + key[len(old) :]
             else:
+                old, at = b"", _PLACE_AT.get(key[:1], -1)
+                if at > 0:
+                    old = key[: at + 8] if len(key) >= at + 8 else b""
+                elif key[:1] == b"g":
+                    at = self._at(key, self._shard_keys)
+                index = indexes.get(key[at : at + 8]) if at > 0 else None
+                if index is None:
+                    continue
+                new = key[:at] + index.place
+                changed = new + key[at + 8 :]
+            if index.shard_key is None:
                 found.append((changed, value if index.row is None else index.row(value)))
+                continue
+            if not (old_row and value.startswith(old_row)):
+                old_row, new_row = self._heads(value, index.shard_key)
+            found.append((changed, new_row + value[len(old_row) :]))
         return found
 
-    def _row(self, key: bytes, shard_key: Sequence[int]) -> bytes:
-        """A row's key as an entry of a secondary index holds it."""
-        at = 3 if key[:1] == b"h" else 1 if key[:1] == b"r" else self._at(key, (shard_key,))
-        return key[:at] + self._indexes[key[at : at + 8]].place + key[at + 8 :]
+    def _heads(self, key: bytes, shard_key: Sequence[int]) -> tuple[bytes, bytes]:
+        """A row's key up to the end of its place: as it was, and as it is to be."""
+        at = _PLACE_AT.get(key[:1]) or self._at(key, (shard_key,))
+        return key[: at + 8], key[:at] + self._indexes[key[at : at + 8]].place
 
     def _at(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
         """The offset of the place in a key that begins with a shard key of one of these types; -1 for other keys."""

@@ -1,0 +1,145 @@
+"""Cuts a chain of backups into the pages of a restore, without looking at their rows.
+
+    full backup   |   block   |   block   |   block   |
+    increment     |          block    :       |   block   |
+    pages         |                   :   |  ...
+
+A page has what each backup holds of one stretch of keys. A block that lies within a page stays compressed. One that
+reaches beyond it is unpacked, and cut between two keys that a bisection finds. So each byte is sent once, and memory
+holds a block or two of each backup. A node's worker applies the backups to one another (`restored_pages`).
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import AsyncGenerator, Sequence
+from functools import partial
+from itertools import accumulate
+from typing import Final
+
+import msgspec
+
+from shardforge.backup.archive import Run
+from shardforge.backup.blocks import Block
+from shardforge.sql.bulk.restored_pages import unpacked, unpacked_size
+from shardforge.storage import mvcc
+
+Source = AsyncGenerator[tuple[Block, bytes], None]
+"""The blocks of one backup in the order of their keys, each with its compressed bytes."""
+Page = list[list[memoryview]]
+
+_LONG_LIST: Final = b"\xdd"
+"""In MessagePack, a length of four bytes follows this mark."""
+
+_decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
+
+
+async def pages_of(
+    sources: Sequence[Source], run: Run, behind: bytes, page_bytes: int
+) -> AsyncGenerator[tuple[Page, bytes], None]:
+    """Yield the pages with the keys after `behind`, each with its last key. The versions of a key stay together.
+
+    Pages double up to `page_bytes`, so a restore soon has a position.
+    """
+    fronts = [_Front(source, run) for source in sources]
+    share = page_bytes // max(1, len(fronts) - 1)
+    try:
+        for front in fronts:
+            await front.advance()
+            await front.take(behind)
+        sent = 0
+        while any(front.last for front in fronts):
+            page: Page = [[] for _ in fronts]
+            size, high = 0, b""
+            while any(front.last for front in fronts) and (not size or size < min(sent, page_bytes)):
+                # The full backup has most of the bytes, so its blocks are cut only where the others are dense.
+                ends = [fronts[0].last] + [await front.reach(share) for front in fronts[1:]]
+                high = min(filter(None, ends))
+                for blocks, front in zip(page, fronts, strict=True):
+                    taken = await front.take(high)
+                    blocks += taken
+                    size += sum(map(unpacked_size, taken))
+            yield page, high
+            sent += size
+    finally:
+        for source in sources:
+            await source.aclose()
+
+
+class _Opened:
+    """An unpacked block, with the place of each pair in it."""
+
+    def __init__(self, block: memoryview) -> None:
+        self._data = unpacked(block)
+        sizes = array("q", map(len, _decode_list(self._data)))
+        self._starts = array("q", accumulate(sizes, initial=len(self._data) - sum(sizes)))
+        self.count = len(sizes)
+
+    def key(self, place: int) -> bytes:
+        """The user key of a pair."""
+        return mvcc.key_of(_decode_pair(self._data[self._starts[place] : self._starts[place + 1]])[0])
+
+    def reach(self, start: int, size: int) -> int:
+        """The place of the pair with which those from `start` on have so many bytes, or that of the last one."""
+        return bisect_left(self._starts, self._starts[start] + size, start + 1, self.count) - 1
+
+    def part(self, start: int, end: int) -> memoryview:
+        """Some pairs as a block."""
+        pairs = self._data[self._starts[start] : self._starts[end]]
+        return memoryview(b"".join((_LONG_LIST, (end - start).to_bytes(4), pairs)))
+
+
+class _Front:
+    """The first block of a backup that is not wholly taken."""
+
+    def __init__(self, source: Source, run: Run) -> None:
+        self._source = source
+        self._run = run
+        self._block = memoryview(b"")
+        self._opened: _Opened | None = None
+        self._taken = 0
+        """How many of its pairs are taken."""
+        self._first = b""
+        self.last = b""
+        """The block's last key; empty: the backup is at its end."""
+
+    async def advance(self) -> None:
+        """Go to the next block."""
+        found = await anext(self._source, None)
+        self._opened, self._taken = None, 0
+        if found is None:
+            self._block, self.last = memoryview(b""), b""
+        else:
+            self._block = memoryview(found[1])
+            self._first, self.last = mvcc.key_of(found[0].first), mvcc.key_of(found[0].last)
+
+    async def _open(self) -> _Opened:
+        if self._opened is None:
+            self._opened = await self._run(partial(_Opened, self._block))
+        return self._opened
+
+    async def reach(self, size: int) -> bytes:
+        """The key up to which the block has about so many more bytes."""
+        if unpacked_size(self._block) <= size:
+            return self.last
+        opened = await self._open()
+        return opened.key(opened.reach(self._taken, size))
+
+    async def take(self, high: bytes) -> list[memoryview]:
+        """Hand out all versions up to a key, as blocks."""
+        taken = []
+        while self.last and self._first <= high:
+            if self.last <= high and not self._taken:
+                taken.append(self._block)
+                await self.advance()
+                continue
+            opened = await self._open()
+            end = bisect_right(range(opened.count), high, self._taken, key=opened.key)
+            taken.append(opened.part(self._taken, end))
+            if end == opened.count:
+                await self.advance()
+            else:
+                self._taken, self._first = end, opened.key(end)
+        return taken
