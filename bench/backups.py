@@ -1,9 +1,10 @@
-"""A backup of a large database beside `pg_basebackup`, both under TPC-B, and what the writers feel of it.
+"""A full backup, a restore and a new replica beside `pg_basebackup`, and what writers feel of a backup.
 
     python -m bench.backups [--megabytes 1000] [--clients 4] [--seconds 15]
 
-Both servers hold the same rows of 1.8 kB that compress little. The backup of ShardForge is then restored into another
-node, where pgbench's sums must agree.
+Both servers hold the same rows of 1.8 kB that compress little. Each job is first measured alone, in the processor time
+of all servers, workers and commands, until they have come to rest. Then both backups are made under TPC-B, unless
+--clients is 0. That backup of ShardForge is restored too, and pgbench's sums must agree there.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,10 +29,15 @@ import psycopg
 
 from bench.load import consistent, loaded, pgbench_command
 from bench.report import Report
-from bench.servers import Running, postgres_folder, start_postgres, start_shardforge
+from bench.servers import Running, beside_postgres, postgres_folder, start_shardforge
+from shardforge.client import connect
 
 ROW_BYTES = 1800
 ROWS_A_WRITE = 500
+REST_SECONDS = 2.0
+REST_SHARE = 0.04
+"""A server is at rest when it takes less than this part of a core for `REST_SECONDS`."""
+WAITS_MAX = 600
 PROGRESS = re.compile(r"progress: ([0-9.]+) s, ([0-9.]+) tps")
 
 
@@ -87,8 +95,48 @@ def under_load(server: Running, backup: Callable[[], object], clients: int, seco
 
 
 def _cpu_seconds(server: Running) -> float:
+    return server.cpu_seconds() + _commands_seconds()
+
+
+def _commands_seconds() -> float:
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return server.cpu_seconds() + children.ru_utime + children.ru_stime
+    return children.ru_utime + children.ru_stime
+
+
+def at_rest(servers: Sequence[Running]) -> float:
+    """The processor time that some servers have had when their background work is over."""
+    before = sum(server.cpu_seconds() for server in servers)
+    for _ in range(WAITS_MAX):
+        time.sleep(REST_SECONDS)
+        now = sum(server.cpu_seconds() for server in servers)
+        if now - before < REST_SECONDS * REST_SHARE * len(servers):
+            return before
+        before = now
+    sys.exit("the servers do not come to rest")
+
+
+def cost_of(command: Callable[[], object], server: Running) -> float:
+    """The processor time of a command, and of the server that works for it."""
+    at_rest([server])
+    before, commands = server.cpu_seconds(), _commands_seconds()
+    command()
+    commands = _commands_seconds() - commands
+    return at_rest([server]) - before + commands
+
+
+def cost_of_replica(first: Running, start_seconds: float) -> float:
+    """Half the processor time in which two nodes get all shards, without what an empty node's start takes."""
+    at_rest([first])
+    nodes, before = [first], first.cpu_seconds()
+    with ExitStack() as stack, connect(f"127.0.0.1:{first.port}") as client:
+        for _ in range(2):
+            nodes.append(start_shardforge(joins=[f"127.0.0.1:{first.port}"]))
+            stack.callback(nodes[-1].stop)
+        for _ in range(WAITS_MAX):
+            if all(len(shard["voters"]) == len(nodes) for shard in client.status()["shards"]):
+                return (at_rest(nodes) - before) / 2 - start_seconds
+            time.sleep(REST_SECONDS)
+    sys.exit("the new nodes have not got all shards")
 
 
 def run(*command: str | Path) -> None:
@@ -108,6 +156,65 @@ def size_mb(folder: Path) -> float:
     return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file()) / 1e6
 
 
+def base_backup(postgres: Running, folder: Path) -> None:
+    """Copy PostgreSQL into a folder."""
+    programs = postgres_folder()
+    assert programs is not None, "the server runs"
+    server = ("-h", "127.0.0.1", "-p", str(postgres.port), "-U", postgres.user)
+    run(programs / "pg_basebackup", "-D", folder, "-c", "fast", "-X", "fetch", *server)
+
+
+def back_up(node: Running, folder: Path) -> None:
+    """Make the next backup in a folder."""
+    shardforge("backup", "create", folder, "--host", f"127.0.0.1:{node.port}")
+
+
+def restore(node: Running, folder: Path) -> None:
+    """Restore the last backup of a folder."""
+    shardforge("restore", folder, "--host", f"127.0.0.1:{node.port}")
+
+
+def jobs_alone(report: Report, postgres: Running, ours: Running) -> None:
+    """Report the processor time of the three jobs, each beside that of `pg_basebackup`."""
+    with tempfile.TemporaryDirectory(prefix="backup-bench-") as name, ExitStack() as stack:
+        base, made = Path(name, "base"), Path(name, "ours")
+        peer = cost_of(partial(base_backup, postgres, base), postgres)
+        base_mb = size_mb(base)
+        shutil.rmtree(base)
+        report.figures("full backup: CPU s", [peer, cost_of(partial(back_up, ours, made), ours)])
+        report.figures("stored: MB", [base_mb, size_mb(made)])
+        other = start_shardforge()
+        stack.callback(other.stop)
+        start_seconds = at_rest([other])
+        report.figures("restore: CPU s", [peer, cost_of(partial(restore, other, made), other)])
+        shutil.rmtree(made)
+        report.figures("new replica: CPU s", [peer, cost_of_replica(other, start_seconds)])
+
+
+def beside_writers(report: Report, postgres: Running, ours: Running, clients: int, seconds: int) -> None:
+    """Report what writers feel of a backup, and whether its restore is consistent."""
+    with tempfile.TemporaryDirectory(prefix="backup-bench-") as name, ExitStack() as stack:
+        base, made = Path(name, "base"), Path(name, "ours")
+        found = [
+            under_load(postgres, partial(base_backup, postgres, base), clients, seconds),
+            under_load(ours, partial(back_up, ours, made), clients, seconds),
+        ]
+        report.figures("backup: s", [one.seconds for one in found])
+        report.figures("CPU s, with the writers'", [one.cpu_seconds for one in found])
+        report.figures("writers alone: tx/s", [one.alone for one in found])
+        report.figures("writers beside it: tx/s", [one.beside for one in found])
+        report.figures("writers keep", [one.beside / one.alone for one in found])
+        begun = time.monotonic()
+        back_up(ours, made)
+        report.note("the next backup: s", round(time.monotonic() - begun, 1))
+        other = start_shardforge()
+        stack.callback(other.stop)
+        begun = time.monotonic()
+        restore(other, made)
+        report.note("restore into another node: s", round(time.monotonic() - begun, 1))
+        report.note("pgbench's sums agree there", consistent(other))
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -115,46 +222,15 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=4)
     parser.add_argument("--seconds", type=int, default=15, help="of load before the backup")
     options = parser.parse_args()
-    programs = postgres_folder()
-    if programs is None:
+    if postgres_folder() is None:
         sys.exit("PostgreSQL's server programs are needed")
-    folder = Path(tempfile.mkdtemp(prefix="backup-bench-"))
-    servers: list[Running] = []
-    try:
-        servers += [start_postgres(), start_shardforge()]
-        postgres, ours = servers
-        report = Report("backups", [server.name for server in servers])
-        report.figures("load: s", [loaded(server, 1) + fill(server, options.megabytes) for server in servers])
-        basebackup = (programs / "pg_basebackup", "-D", folder / "base", "-c", "fast", "-X", "fetch", "-h", "127.0.0.1")
-        host = ("--host", f"127.0.0.1:{ours.port}")
-        backups: list[Callable[[], object]] = [
-            lambda: run(*basebackup, "-p", str(postgres.port), "-U", postgres.user),
-            lambda: shardforge("backup", "create", folder / "ours", *host),
-        ]
-        found = [
-            under_load(server, backup, options.clients, options.seconds)
-            for server, backup in zip(servers, backups, strict=True)
-        ]
-        report.figures("backup: s", [one.seconds for one in found])
-        report.figures("CPU s, with the writers'", [one.cpu_seconds for one in found])
-        report.figures("stored: MB", [size_mb(folder / "base"), size_mb(folder / "ours")])
-        report.figures("writers alone: tx/s", [one.alone for one in found])
-        report.figures("writers beside it: tx/s", [one.beside for one in found])
-        report.figures("writers keep", [one.beside / one.alone for one in found])
-        begun = time.monotonic()
-        shardforge("backup", "create", folder / "ours", *host)
-        report.note("the next backup: s", round(time.monotonic() - begun, 1))
-        other = start_shardforge()
-        servers.append(other)
-        begun = time.monotonic()
-        shardforge("restore", folder / "ours", "--host", f"127.0.0.1:{other.port}")
-        report.note("restore into another node: s", round(time.monotonic() - begun, 1))
-        report.note("pgbench's sums agree there", consistent(other))
+    with beside_postgres() as (postgres, ours):
+        report = Report("backups", [postgres.name, ours.name])
+        report.figures("load: s", [loaded(server, 1) + fill(server, options.megabytes) for server in (postgres, ours)])
+        jobs_alone(report, postgres, ours)
+        if options.clients:
+            beside_writers(report, postgres, ours, options.clients, options.seconds)
         report.save()
-    finally:
-        for server in reversed(servers):
-            server.stop()
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -19,7 +19,6 @@ from shardforge.backup.plan import Plan
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.cleanup import undone_by
-from shardforge.scheduler.heap import reuse_blocks
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.shard.replica.replica import Replica
@@ -154,7 +153,6 @@ class FilePages:
         replica = self._coordinator.client.host.find(shard.id)
         if replica is None or not replica.is_whole or self._is_small(replica) or not self._workers.available:
             return None
-        reuse_blocks(2 * PAGE_BYTES)  # a page is copied several times on its way
         work = await self._workers.take()
         if await undone_by(self._give_copy(work, shard, wanted, place), work.close):
             return work

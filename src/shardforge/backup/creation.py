@@ -39,7 +39,7 @@ from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
-from shardforge.scheduler.heap import REUSED_BYTES_MAX, reuse_blocks
+from shardforge.scheduler.heap import reuse_large_blocks
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
@@ -343,7 +343,7 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
 
     if files and not cursor:
         return place
-    reuse_blocks(REUSED_BYTES_MAX)
+    reuse_large_blocks()
     coming = read(cursor)
     try:
         while True:

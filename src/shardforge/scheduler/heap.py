@@ -13,7 +13,7 @@ LOOK_SECONDS: Final = 3.0
 GROWTH_BYTES: Final = 32 << 20
 TRIMS: Final = 3
 """Large work is freed little by little, so one trim would come too soon."""
-REUSED_BYTES_MAX: Final = 31 << 20
+_REUSED_BYTES_MAX: Final = 31 << 20
 """glibc always takes a block of 32 MB from the system."""
 
 
@@ -24,13 +24,13 @@ def trim() -> None:
         malloc_trim(0)
 
 
-def reuse_blocks(size: int) -> None:
-    """Let the heap use freed blocks of up to `size` bytes again. Fresh pages cost several times as much as a copy.
+def reuse_large_blocks() -> None:
+    """Let the heap use large freed blocks again, because fresh pages cost several times as much as a copy.
 
-    glibc does that for the largest block that it has taken back, and keeps twice as much at the end of each heap.
-    The pages of this block are never touched.
+    glibc does that up to the size of the largest block that it has taken back. This block's pages are never touched.
+    In a node it has no effect, because a node fixes that size when it starts.
     """
-    bytes(size)
+    bytes(_REUSED_BYTES_MAX)
 
 
 def resident_bytes() -> int:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from shardforge.backup import local
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -16,8 +18,11 @@ from shardforge.shard.leader import stored
 from shardforge.shard.state.application import Application
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.ddl.backfill import by_workers
+from shardforge.storage import mvcc
 from shardforge.storage.change_notes import ChangeNotes, pairs_within
 from shardforge.storage.engine import Pair
+from shardforge.storage.rows.versions import kept_between
+from shardforge.txn.feeds import history
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 
@@ -97,6 +102,49 @@ def test_only_changed_rows_are_read(event: Event, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("event", [a_merge, an_index_in_files])
 def test_versions_that_come_together_are_found(event: Event, monkeypatch: pytest.MonkeyPatch) -> None:
     assert play(event, monkeypatch) > 11
+
+
+def play_elsewhere(monkeypatch: pytest.MonkeyPatch) -> int:
+    """Back up all rows and then their changes at a node that lacks a shard. Return how many the nodes have taken."""
+    taken: list[Pair] = []
+    newest_pairs = mvcc.newest_pairs
+
+    def counted(pairs: list[Pair], *arguments: Any) -> list[Pair]:
+        taken.extend(pair for pair in pairs if pair[0][1:2] != b"s")
+        return newest_pairs(pairs, *arguments)
+
+    async def scene(cluster: Cluster) -> None:
+        node = next(node for node in cluster.nodes if node.host.find(1) is None)
+        client, archive, asked = await cluster.session(1), memory_archive(), LocalCluster(node.instance)
+        await client.run("CREATE TABLE t (id int PRIMARY KEY, n int)")
+        await client.run(f"INSERT INTO t SELECT g, g FROM generate_series(0, {ROWS}) g")
+        with patch.object(mvcc, "newest_pairs", counted):
+            await node.begin(create(asked, archive))
+            await client.run("UPDATE t SET n = -n WHERE id % 9 <> 0", "DELETE FROM t WHERE id % 7 = 0")
+            await a_new_leader_among_voters(cluster)
+            assert not (await node.begin(create(asked, archive))).full
+        await node.begin(restore(asked, archive, wanted=Selection("shardforge", "t", "back")))
+        assert await client.rows("TABLE back ORDER BY id") == await client.rows("TABLE t ORDER BY id")
+
+    monkeypatch.setattr(history, "PAIRS_A_TURN", 5)
+    monkeypatch.setattr(local, "PAGE_BYTES", 1)
+    run_scene(scene, nodes=4)
+    return len(taken)
+
+
+async def a_new_leader_among_voters(cluster: Cluster) -> None:
+    leader = cluster.leader_of(1)
+    await cluster.lead(1, next(node for node in cluster[leader].host.find(1).descriptor.voters if node != leader))
+
+
+def test_workers_read_a_shard_of_which_the_node_has_no_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert play_elsewhere(monkeypatch) <= 20
+
+
+@pytest.mark.mutant
+def test_a_worker_that_leaves_out_tombstones_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    with mutated(kept_between, "if after else", "if False else"), pytest.raises(AssertionError):
+        play_elsewhere(monkeypatch)
 
 
 BROKEN = {

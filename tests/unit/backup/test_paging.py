@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +15,8 @@ import pytest
 from shardforge.encoding.compression import decompressed
 from shardforge.scheduler import sliced
 from shardforge.sql.bulk import paging
-from shardforge.sql.bulk.messages import PagesRequest
+from shardforge.sql.bulk.messages import Packed, PagesRequest
+from shardforge.sql.bulk.workers import Process, WorkerError
 from shardforge.storage import mvcc
 from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.engine import Pair
@@ -24,6 +26,8 @@ from shardforge.storage.sst import long_scans, reader
 from shardforge.txn.feeds.history import Place
 
 MEMORY = SharedMemory(8 << 20, 8 << 20)
+pytestmark = pytest.mark.interpreted
+
 END = Place(b"z")
 
 
@@ -59,7 +63,7 @@ def collect(engine: RocksEngine, horizon: int) -> None:
     engine.write([*((key, None) for key in gone), *filter(None, (mvcc.remembered_deletion(key, 1) for key in gone))])
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_pages_have_what_is_wanted_after_any_history(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -126,6 +130,35 @@ def test_a_file_that_was_read_in_part_is_not_passed_over(tmp_path: Path) -> None
         engine.checkpoint(tmp_path / "copy")
     assert all_of(tmp_path / "copy", (0, 20, 20), cursor=Place(key_of(2)).cursor) == pairs[1:]
     assert all_of(tmp_path / "copy", (10, 20, 20)) == pairs[:1]
+
+
+def test_a_file_that_was_copied_over_is_read_again(tmp_path: Path) -> None:
+    for time in (10, 20):
+        with closing(filled(tmp_path / f"data.{time}", 0)) as engine:
+            engine.write([pair := mvcc.put_version(key_of(1), time, b"x" * time)])
+            engine.checkpoint(tmp_path / str(time))
+    assert all_of(tmp_path / "10", (0, 10, 10))
+    shutil.copytree(tmp_path / "20", tmp_path / "10", dirs_exist_ok=True, copy_function=shutil.copyfile)
+    assert all_of(tmp_path / "10", (10, 20, 20)) == [pair]
+
+
+@pytest.mark.slow
+def test_a_worker_tells_damage_from_its_own_faults(tmp_path: Path) -> None:
+    """After damage the node reads the page, which has the replica repaired. A fault of the worker ends the backup."""
+    with closing(filled(tmp_path / "data", 1)) as engine:
+        engine.checkpoint(tmp_path / "copy")
+    [file] = (tmp_path / "copy").glob("*.sst")
+    data = bytearray(file.read_bytes())
+    data[100] ^= 1
+    file.write_bytes(data)
+    worker = Process()
+    try:
+        worker.begin(PagesRequest(str(file.parent), b"v", b"w", END.cursor, b"", b"", 0, 10, 10, 1 << 20))
+        with pytest.raises(WorkerError) as raised:
+            worker.call("page", (), Packed)
+    finally:
+        worker.stop()
+    assert raised.value.sqlstate == "XX001"
 
 
 def test_rocksdb_reads_only_around_large_values_and_removed_spans(

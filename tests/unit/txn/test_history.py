@@ -14,6 +14,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.node import Node
 from shardforge.shard.state.command import Collect
 from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine
 from shardforge.txn.feeds import history
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.store import Store
@@ -166,6 +167,37 @@ def test_a_page_comes_in_time_where_a_previous_release_reads_all(monkeypatch: py
             found, cursor, pages = found + len(page.pairs), page.cursor, pages + 1
         assert pages > 5
         assert found >= 1
+
+    play(scenario)
+
+
+def test_remembered_deletions_come_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history, "PAIRS_A_TURN", 10)
+
+    async def scenario(node: Node, store: Store) -> None:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
+        await run(session, "INSERT INTO t SELECT generate_series(1, 100)")
+        before = await store.protected_timestamps.begin("a", 60)
+        await run(session, "DELETE FROM t WHERE id % 30 <> 0")
+        now = await store.protected_timestamps.begin("b", 60)
+        wanted = Wanted(before, now, now)
+        whole = (await store.history.page(wanted, b"", 1 << 20)).pairs
+        for replica in node.host.live:  # as the collector does it
+            engine = replica.machine.engine
+            deleted = {mvcc.key_of(key): mvcc.remembered_deletion(key, before) for key in reversed(versions(engine))}
+            engine.write([(key, None) for key in versions(engine) if deleted[mvcc.key_of(key)]])
+            engine.write(list(filter(None, deleted.values())))
+        found, cursor = [], b"k"
+        while cursor:
+            page = await store.history.page(wanted, cursor, 1)
+            assert len(page.pairs) <= 20
+            found, cursor = found + page.pairs, page.cursor
+        assert found == whole
+        assert len(found) >= 97
+
+    def versions(engine: Engine) -> list[bytes]:
+        return list(engine.keys(b"v", b"w"))
 
     play(scenario)
 

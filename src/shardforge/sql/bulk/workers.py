@@ -41,6 +41,7 @@ from shardforge.sql.bulk.messages import (
     Request,
     RestoreRequest,
 )
+from shardforge.storage.damage import DamageError
 from shardforge.storage.files import NoSpaceError, failure
 
 if TYPE_CHECKING:
@@ -206,7 +207,8 @@ class Process:
             reason = answer[1:].decode(errors="replace")
             if "No space left" in reason:
                 raise NoSpaceError("could not write a file: No space left on device", detail=reason)
-            raise WorkerError(f"bulk work failed: {reason}", "XX000")
+            is_damage = reason.startswith(f"{DamageError.__name__}:")
+            raise WorkerError(f"bulk work failed: {reason}", DamageError.default_sqlstate if is_damage else "XX000")
         return memoryview(answer)[1:]
 
     def stop(self) -> None:

@@ -47,12 +47,19 @@ def _has_versions_outside(file: CopiedFile, table: Table, start: bytes, end: byt
     return before or (end <= file.last and next(table.pairs(end, _VERSIONS_END), None) is not None)
 
 
+def _contents(path: Path) -> bytes:
+    """Tells a file from another one that somebody has copied over it, which leaves the attribute in place."""
+    facts = path.stat()
+    return b"%d %d " % (facts.st_size, facts.st_mtime_ns)
+
+
 def _noted(path: Path) -> int:
     """The timestamp that was noted, or INFINITY."""
     if sys.platform != "linux":
         return INFINITY
     try:
-        return int(os.getxattr(path, _ATTRIBUTE))
+        note, contents = os.getxattr(path, _ATTRIBUTE), _contents(path)
+        return int(note[len(contents) :]) if note.startswith(contents) else INFINITY
     except (OSError, ValueError):
         return INFINITY
 
@@ -60,6 +67,6 @@ def _noted(path: Path) -> int:
 def _note(path: Path, newest: int) -> None:
     if sys.platform == "linux":
         try:
-            os.setxattr(path, _ATTRIBUTE, b"%d" % newest)
+            os.setxattr(path, _ATTRIBUTE, b"%b%d" % (_contents(path), newest))
         except OSError as error:
             log.debug("the newest timestamp of a file is not noted: %s", error)
