@@ -28,16 +28,20 @@ PROBE_ROWS: Final = 2
 """A scan among other tables' rows reads this many after a seek. It doubles them until it meets a long run."""
 _AFTER_OLDEST: Final = b"\xff" * 9
 
-Onward: TypeAlias = Callable[[bytes], bytes | None]
-"""None for a key that a scan wants. For any other key, a bound behind it before which no key is wanted."""
+Onward: TypeAlias = Callable[[bytes, bool], bytes | None]
+"""None for a key that a scan wants. For any other key, a bound behind it before which no key is wanted.
+
+If the second argument says that the scan goes backwards, the bound is at most that key, and none from there on to it is
+wanted.
+"""
 
 
 class VersionScan:
     """A scan at one timestamp. `start` and `end` bound what it has not read yet."""
 
     def __init__(self, timestamp: int, reverse: bool, onward: Onward | None = None) -> None:
-        """With `onward`, a forward scan leaves out the keys that are not wanted."""
-        self._onward = None if reverse else onward
+        """With `onward`, it leaves out the keys that are not wanted."""
+        self._onward = onward
         self._probe = PROBE_ROWS
         self.left_out = 0
         """The rows that it has read and not wanted, since its user set this to zero."""
@@ -74,12 +78,14 @@ class VersionScan:
         found: list[Pair] = []
         while True:
             rows = self._read(walk, gaps, min(self._probe, count - len(found)))
-            bounds = [onward(row[0]) for row in rows]
+            bounds = [onward(row[0], self._reverse) for row in rows]
             wanted = [rows[place] for place in range(len(rows)) if bounds[place] is None]
             found += wanted
             self.left_out += len(rows) - len(wanted)
             bound = bounds[-1] if bounds else None
-            if bound is not None:
+            if bound is not None and self._reverse:
+                self.end = max(min(self.end, bound), self.start)
+            elif bound is not None:
                 self.start = min(max(self.start, bound), self.end)
             # Where tenants have a row or two, a seek for each would take longer than the steps.
             is_long_run = bound is not None and bounds[len(bounds) // 2 - 1] == bound

@@ -25,7 +25,7 @@ def stretches_of(engine: Engine, space: IndexSpace, low: bytes, high: bytes) -> 
     probes = 0
     while onward is not None and at < high and (pair := next(engine.scan_stubs(at, high), None)) is not None:
         mark, key = pair[0][:1], pair[0][1:-_SUFFIX]
-        bound, probes = onward(key), probes + 1
+        bound, probes = onward(key, False), probes + 1
         if bound is None:
             at = prefix_end(mark + key[: key.index(infix) + len(infix)])
         else:

@@ -409,7 +409,7 @@ class IndexSpace:
         place = self.place()
         return None if place is None else owner_function(*place)
 
-    def onward(self) -> Callable[[bytes], bytes | None] | None:
+    def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
         """The function by which a scan of a `whole` span seeks past other keys; None when all are this index's."""
         place = self.place()
         return None if place is None else onward_function(*place)
@@ -420,24 +420,27 @@ class IndexSpace:
         return b"" if place is None else msgpack.encode(((), (), b"", (), (), b"", (), place))
 
 
-def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes], bytes | None]:
+def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes, bool], bytes | None]:
     """None for a colocated key of that index. For any other key, a bound behind it before which the index has none.
 
+    For a scan in `reverse`, the index has none from the bound up to that key.
     The key may be of a table whose shard key has other types. All keys that begin with the same bytes are still read
     alike, so those of the index among them have its place at the same offset.
     """
     place = _pack_place(number, index)
     steps = [shard_key_skipper(oid) for oid in shard_oids]
 
-    def onward(key: bytes) -> bytes | None:
+    def onward(key: bytes, reverse: bool) -> bytes | None:
         at = 3
         for skip in steps:
             at = skip(key, at)
             if not 0 <= at <= len(key):
-                return key + b"\x00"
+                return key if reverse else key + b"\x00"
         found = key[at : at + 8]
         if found == place:
             return None
+        if reverse:
+            return key[:at] if found < place else prefix_end(key[:at] + place)
         return key[:at] + place if found < place else prefix_end(key[:at])
 
     return onward

@@ -66,7 +66,7 @@ class _Spans:
         self.table_of = table_finder(tables)
         self._only = next((IndexSpace(one, one.indexes[0]) for one in tables if len(tables) == 1 and not more), None)
 
-    def onward(self) -> Callable[[bytes], bytes | None] | None:
+    def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
         """Return the function by which a scan of one table seeks past the others."""
         return None if self._only is None else self._only.onward()
 

@@ -14,6 +14,8 @@ from shardforge.sql.catalog.keyspace import IndexSpace, onward_function, owner_f
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
+from shardforge.txn.chunks import chunks_of
+from shardforge.txn.remote_filter import filter_of_owner
 from tests.inprocess import run, running_node, session_of
 from tests.unit.sql.test_linear_statements import calls
 
@@ -49,6 +51,16 @@ async def test_a_small_table_costs_the_same_beside_few_and_many_rows() -> None:
         now = Timestamp(await session.coordinator.oracle.next())
         asked = shard.ask(ScanSpans([(low, high)], now, False, 1000, 1000, space.owner_filter()))
         assert await calls(asked, "shardforge.storage.version_scan") < 1000  # as the leader of another node reads
+        backwards = shard.ask(ScanSpans([(low, high)], now, True, 1000, 1000, space.owner_filter()))
+        assert await calls(backwards, "shardforge.storage.version_scan") < 1000
+
+        transaction, found = session.coordinator.begin_past(now), []
+        for reverse in False, True:
+            scan = transaction.open_scan(space.whole(), reverse=reverse, remote_filter=filter_of_owner(space))
+            found.append([pair async for chunk in chunks_of(scan, 2) for pair in chunk])
+        await transaction.rollback()
+        assert len(found[0]) == 6
+        assert found[1] == found[0][::-1]
 
         engine, owns = shard.leader.engine, space.owner()
         stored = [key for key, _ in engine.scan(b"vg", b"vh")]
@@ -71,6 +83,7 @@ def test_no_key_of_the_table_is_passed_over_among_shard_keys_of_other_types(own:
     wanted = [key for key in keys if owns(key)]
     assert wanted
     for key in keys:
-        bound = onward(key)
-        assert (bound is None) == owns(key)
+        bound, back = onward(key, False), onward(key, True)
+        assert (bound is None) == (back is None) == owns(key)
+        assert back is None or (back <= key and not any(back <= other < key for other in wanted))
         assert bound is None or (bound > key and not any(key < other < bound for other in wanted))
