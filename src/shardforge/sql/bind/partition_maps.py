@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 
 MAPS_MAX: Final = 4096
 """The oldest map goes when a database has more. So those of dropped tables go too."""
@@ -49,6 +49,29 @@ def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
         del maps[next(iter(maps))]
     maps[key] = _Known(table, overlay, made)
     return made
+
+
+def has_own_actions(partition: Table) -> bool:
+    """Whether a partition has triggers, or foreign keys that the table above it lacks."""
+    return bool(partition.triggers) or any(not key.parent for key in partition.foreign_keys)
+
+
+def any_has_own_actions(catalog: CatalogSnapshot, table: Table) -> bool:
+    """Whether a partition at any level `has_own_actions`. Plain partitions that hold rows cost nothing."""
+    found = catalog.unrecorded().referring([table.id], _parent_unless_plain)
+    return any(has_own_actions(one) or any_has_own_actions(catalog, one) for one in found if isinstance(one, Table))
+
+
+def _parent_unless_plain(relation: StoredRelation) -> tuple[int, ...]:
+    if not isinstance(relation, Table) or relation.bound is None:
+        return ()
+    return (relation.bound.parent,) if relation.partitioning is not None or has_own_actions(relation) else ()
+
+
+def root_of(catalog: CatalogSnapshot, table: Table) -> int:
+    """The oid of the table at the top of a partition's tree. Any other table is its own root."""
+    above = None if table.bound is None else catalog.table_by_id(table.bound.parent)
+    return table.id if above is None else root_of(catalog, above)
 
 
 def partitions_in_order(catalog: CatalogSnapshot, table: Table, kept: Kept | None = None) -> list[Table]:

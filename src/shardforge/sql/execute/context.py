@@ -372,7 +372,7 @@ class Run:
         if transaction.isolation is Isolation.READ_COMMITTED:
             transaction.begin_statement()  # a view that is newer than the locks which led to this work
         if self.redefined is None and not self.exec.coordinator.is_alone:
-            await lock_referenced(transaction, queued.referenced(tasks))
+            await lock_referenced(transaction, queued.referenced(tasks, self.exec.session))
         try:
             for pending in queued.pending(tasks):
                 transaction.writes.hidden = None

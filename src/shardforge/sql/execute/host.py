@@ -16,6 +16,7 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.execute.vector_search import VectorSearch
+from shardforge.sql.plan.table_changes import TableChange
 from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry.usage import DatabaseCounts, Usage
 
@@ -31,6 +32,8 @@ class ExecHost(Protocol):
     sequences: SequenceState
 
     @property
+    def catalog(self) -> CatalogSnapshot: ...
+    @property
     def routines(self) -> TriggerCalls: ...
     @property
     def savepoints(self) -> Savepoints: ...
@@ -39,6 +42,21 @@ class ExecHost(Protocol):
     @property
     def instance(self) -> Instance: ...
     def virtual_context(self) -> VirtualContext: ...
+    async def reach_partition(self, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition: ...
+
+
+class HasCatalog(Protocol):
+    """A session or a DDL statement."""
+
+    @property
+    def catalog(self) -> CatalogSnapshot: ...
+
+
+class PlannedPartition(Protocol):
+    """The plan of a partition that an INSERT has reached while it ran (`transaction/late_partitions.py`)."""
+
+    @property
+    def change(self) -> TableChange: ...
 
 
 class TriggerCalls(Protocol):

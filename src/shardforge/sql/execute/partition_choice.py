@@ -3,6 +3,7 @@
 A scan needs those that may have rows for its conditions. An INSERT needs those that its rows belong to. An UPDATE or
 DELETE needs those that it reads, and those that rows may move to.
 Invariant: what is not known before the statement runs excludes nothing. So a choice is never too small.
+Only an INSERT may leave out the partitions of unknown rows, which it then reaches when it runs (`_may_reach`).
 Source: PostgreSQL 15, src/backend/partitioning/partprune.c (initial pruning).
 """
 
@@ -15,10 +16,11 @@ from typing import Any, Final, TypeAlias
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.bind.partition_maps import Kept, partition_map
+from shardforge.sql.bind.partition_maps import Kept, any_has_own_actions, partition_map, root_of
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
 from shardforge.sql.catalog.partitioning import PartitionMap, Test
+from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.dml.triggers import UPDATE, has_before
 from shardforge.sql.execute.expressions import compile_expression
@@ -45,15 +47,17 @@ Select: TypeAlias = Callable[[PartitionMap, Names], Iterable[int]]
 class _Value:
     """An expression whose value may be known before the statement runs."""
 
-    def __init__(self, expression: Expression, *, is_steady: bool) -> None:
-        """`is_steady`: nothing changes the session's settings while the statement runs."""
+    def __init__(self, expression: Expression) -> None:
         parts = list(walk.nodes(expression))
-        is_early = not may_wait(expression) and all(_is_early(part, is_steady=is_steady) for part in parts)
+        is_early = not may_wait(expression) and all(map(_is_early, parts))
         self._function = compile_expression(expression, {}) if is_early else None
         self._has_parameters = any(type(part) is tree.Param for part in parts)
+        self._reads_settings = any(map(_may_read_settings, parts))
 
-    def of(self, given: Parameters, *, has_parameters: bool) -> Any:
-        """The value, or _UNKNOWN."""
+    def of(self, given: Parameters, *, has_parameters: bool, is_steady: bool) -> Any:
+        """The value, or _UNKNOWN. `is_steady`: nothing changes the session's settings while the statement runs."""
+        if self._reads_settings and not is_steady:
+            return _UNKNOWN
         if self._function is None or (self._has_parameters and not has_parameters):
             return _UNKNOWN
         try:
@@ -62,12 +66,17 @@ class _Value:
             return _UNKNOWN
 
 
-def _is_early(part: object, *, is_steady: bool) -> bool:
+def _is_early(part: object) -> bool:
     if isinstance(part, tree.Call) and part.volatile != "i":
-        return is_steady and not part.retset and (part.type in _TIMES or part.name == "current_setting")
-    if isinstance(part, (tree.IoCast, Counterpart)):
-        return is_steady
+        return not part.retset and (part.type in _TIMES or part.name == "current_setting")
     return not isinstance(part, _OF_A_RUN)
+
+
+def _may_read_settings(part: object) -> bool:
+    if isinstance(part, tree.Call):
+        is_now = part.type == oids.TIMESTAMPTZ and not part.args
+        return part.volatile != "i" and not is_now
+    return isinstance(part, (tree.IoCast, Counterpart))
 
 
 _Values: TypeAlias = Callable[[_Value], Any]
@@ -77,10 +86,9 @@ _Values: TypeAlias = Callable[[_Value], Any]
 class _Conditions:
     """Selects partitions by the conditions of a scan."""
 
-    def __init__(self, reading: Reading, make: Callable[[Expression], _Value]) -> None:
+    def __init__(self, reading: Reading) -> None:
         self.number = reading.scan.spread
         self._reading = reading
-        self._make = make
         self._terms = column_terms(*reading)
         self.may_exclude = bool(reading.conditions)
         self._attnums = _attnums(reading.scan.table)
@@ -97,26 +105,25 @@ class _Conditions:
         if tests is None:
             attnums = [self._attnums.get(name, 0) for name in names]
             terms = key_terms(*self._reading, self._terms, known, attnums)
-            tests = self._tests[key] = [(test, self._make(value)) for test, value in terms]
+            tests = self._tests[key] = [(test, _Value(value)) for test, value in terms]
         return tests
 
 
 class _NewRow:
     """Selects the partition of a row that is inserted, or that an UPDATE makes."""
 
-    def __init__(self, columns: Mapping[str, Expression], make: Callable[[Expression], _Value]) -> None:
+    def __init__(self, columns: Mapping[str, Expression]) -> None:
         self.columns = columns
-        self._make = make
         self._values: dict[str, _Value] = {}
 
-    def select(self, values: _Values, known: PartitionMap, names: Names) -> Iterable[int]:
-        """The row's partition at one level; none if the statement will fail, and all if the key is not known."""
+    def select(self, values: _Values, unknown: Select, known: PartitionMap, names: Names) -> Iterable[int]:
+        """The row's partition at one level; none if the statement will fail. `unknown` selects for an unknown key."""
         key = []
         for name in names:
             if name not in self._values and name in self.columns:
-                self._values[name] = self._make(self.columns[name])
+                self._values[name] = _Value(self.columns[name])
             if name not in self._values or (value := values(self._values[name])) is _UNKNOWN:
-                return known.names
+                return unknown(known, names)
             key.append(value)
         try:
             found = known.find(key)
@@ -127,6 +134,10 @@ class _NewRow:
 
 def _all(known: PartitionMap, names: Names) -> Iterable[int]:
     return known.names
+
+
+def _none(known: PartitionMap, names: Names) -> Iterable[int]:
+    return ()
 
 
 def changes_of_partitioned(parts: Iterable[object]) -> list[tree.Insert | tree.Update | tree.Delete]:
@@ -141,21 +152,21 @@ class PartitionChoice:
     def __init__(self, bound: tree.BoundStatement, readings: Sequence[Reading]) -> None:
         """`bound` has numbered scans, and `readings` are the places at which its plan reads them."""
         parts = list(walk.nodes(bound))
-        make = partial(_Value, is_steady=not any(map(_may_change_settings, parts)))
+        self._is_steady = not any(map(_may_change_settings, parts))
+        self._read = [part.table for part in parts if type(part) is tree.Scan]
         self._scanned = {scan.spread: scan.table for scan in spread_scans(parts)}
-        self._conditions = [_Conditions(reading, make) for reading in readings]
+        self._conditions = [_Conditions(reading) for reading in readings]
         self._changes = [
-            (change, [_NewRow(columns, make) for columns in _new_rows(change)])
-            for change in changes_of_partitioned(parts)
+            (change, [_NewRow(columns) for columns in _new_rows(change)]) for change in changes_of_partitioned(parts)
         ]
         self.may_exclude = any(one.may_exclude for one in self._conditions) or any(
-            row.columns for _, rows in self._changes for row in rows
+            isinstance(change, tree.Insert) or any(row.columns for row in rows) for change, rows in self._changes
         )
         """False if every execution needs all partitions."""
 
     def choose(self, catalog: CatalogSnapshot, given: Parameters, *, has_parameters: bool) -> Chosen:
         """The partitions of one execution. Without `has_parameters`, they suit any values of the parameters."""
-        values = partial(_Value.of, given=given, has_parameters=has_parameters)
+        values = partial(_Value.of, given=given, has_parameters=has_parameters, is_steady=self._is_steady)
         read: dict[int, Found] = {}
         for conditions in self._conditions:
             number = conditions.number
@@ -172,10 +183,23 @@ class PartitionChoice:
                         found.setdefault(oid, set()).update(below)
             if isinstance(change, tree.Update):
                 _add_moves(catalog, table, rows[0], values, found)
-            else:
+            elif isinstance(change, tree.Insert):
+                has_actions = any_has_own_actions(catalog, table)
+                unknown = _none if not has_actions and self._may_reach(catalog, change) else _all
+                own = partial(values, is_steady=False) if has_actions else values  # a trigger may change a setting
                 for row in each(rows):
-                    _descend(catalog, table, partial(row.select, values), found)
+                    _descend(catalog, table, partial(row.select, own, unknown), found)
         return Chosen(_frozen(read), _frozen(changed))
+
+    def _may_reach(self, catalog: CatalogSnapshot, insert: tree.Insert) -> bool:
+        """Whether an INSERT may plan and lock a partition only when it has a row for it.
+
+        It must not read that tree, or run users' code that could. Replica identities are checked when it is planned.
+        """
+        updates = insert.conflict is not None and insert.conflict.assignments is not None
+        if not self._is_steady or (updates and publications(catalog)):
+            return False
+        return root_of(catalog, insert.table) not in [root_of(catalog, table) for table in self._read]
 
 
 def _descend(catalog: CatalogSnapshot, table: Table, select: Select, found: Found) -> None:
@@ -195,7 +219,7 @@ def _add_moves(catalog: CatalogSnapshot, table: Table, row: _NewRow, values: _Va
     if any(one.triggers and (has_before(one, UPDATE) or any(t.enabled == "R" for t in one.triggers)) for one in tables):
         _descend(catalog, table, _all, found)
     elif any(not name or name in row.columns for one in tables if one.partitioning for name in _key_names(one)):
-        _descend(catalog, table, partial(row.select, values), found)
+        _descend(catalog, table, partial(row.select, values, _all), found)
 
 
 def _key_names(table: Table) -> Names:

@@ -14,7 +14,7 @@ from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import storable
 from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.bind.partition_maps import Kept, partition_map, partitions_in_order
-from shardforge.sql.bind.partitions import attnums_in, partitions_of
+from shardforge.sql.bind.partitions import attnums_in
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -22,6 +22,7 @@ from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.plan.lost_keys import may_lose_keys
 from shardforge.sql.plan.table_changes import (
     Membership,
     Partitions,
@@ -51,7 +52,8 @@ class ChangePlanner:
         self._catalog = catalog
         self._replica = replica
         self._tables: dict[int, TableChange] = {}
-        self._unlinked: list[TableChange] = []
+        self._linked: dict[int, TableChange] = {}
+        """The changes that have got the keys to their tables, by their id()."""
         self._targets: dict[tuple[ForeignKey, int], Referenced] = {}
 
     def of_statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> TableChange:
@@ -81,9 +83,8 @@ class ChangePlanner:
         changes_rows = not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None)
         if changes_rows and publications(self._catalog):
             self._check_identity(table, kept, "delete" if isinstance(bound, tree.Delete) else "update")
-        if not isinstance(bound, tree.Insert) or bound.conflict is not None:
-            self._unlinked.append(change)
-        self._link()
+        if may_lose_keys(bound, self._catalog, kept):
+            self._link(change)
         return change
 
     def _check_identity(self, table: Table, kept: Kept | None, action: str) -> None:
@@ -100,14 +101,26 @@ class ChangePlanner:
     def of_table(self, table: Table) -> TableChange:
         """The change that a foreign key's action makes; expressions are bound over attnums."""
         change = self._of_table(table)
-        self._link()
+        self._link(change)
         return change
 
-    def _link(self) -> None:
-        """Give each change the keys to its table. That comes last, as tables may refer to each other."""
-        while self._unlinked:
-            change = self._unlinked.pop()
-            change.referencing.extend(self._referencing(change.table))
+    def of_partition(self, partition: Table, *, updates: bool) -> TableChange:
+        """The change that an INSERT makes in one partition, without the partitions below that."""
+        change = self._of_table(partition, {})
+        if updates:
+            self._link(change)
+        return change
+
+    def _link(self, first: TableChange) -> None:
+        """Give a change, and all that it leads to, the keys to their tables. Tables may refer to each other."""
+        waiting = [first]
+        while waiting:
+            change = waiting.pop()
+            if id(change) not in self._linked:
+                self._linked[id(change)] = change
+                change.referencing.extend(self._referencing(change.table))
+                waiting += [referencing.change for referencing in change.referencing]
+                waiting += () if change.partitions is None else change.partitions.changes.values()
 
     def _of_table(self, table: Table, kept: Kept | None = None) -> TableChange:
         is_complete = kept is None or table.partitioning is None
@@ -151,7 +164,6 @@ class ChangePlanner:
         )
         if is_complete:
             self._tables[table.id] = change
-        self._unlinked.append(change)
         return change
 
     def _acting(self, table: Table) -> Table:
@@ -273,13 +285,15 @@ def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Refe
     if target.partitioning is None:
         return Referenced(key, target, index)
     places = {attnum: place for place, attnum in enumerate(key.target_columns)}
-    partitions: dict[int, Referenced] = {}
-    for part in partitions_of(catalog, target):
-        names = attnums_in(target, part)
-        own = replace_struct(key, target=part.id, target_columns=tuple(names[a] for a in key.target_columns))
-        partitions[part.id] = referenced(catalog, own, part)
     order = tuple(places[part.column_id] for part in target.partitioning.columns)
-    return Referenced(key, target, index, ReferencedParts(partition_map(catalog, target), order, partitions))
+    return Referenced(key, target, index, ReferencedParts(partition_map(catalog, target), order))
+
+
+def referenced_partition(catalog: CatalogSnapshot, whole: Referenced, partition: Table) -> Referenced:
+    """What a foreign key refers to in one partition of its target."""
+    names = attnums_in(whole.target, partition)
+    columns = tuple(names[attnum] for attnum in whole.key.target_columns)
+    return referenced(catalog, replace_struct(whole.key, target=partition.id, target_columns=columns), partition)
 
 
 def _unique_index(target: Table, key: ForeignKey) -> Index:

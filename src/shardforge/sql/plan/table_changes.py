@@ -25,11 +25,13 @@ class Referenced:
 
 @dataclass(frozen=True, slots=True)
 class ReferencedParts:
-    """The partitions of a referenced table, by the values at `places` among the foreign key's columns."""
+    """The partitions of a referenced table, by the values at `places` among the foreign key's columns.
+
+    A plan knows none of them. A check finds the one that it needs in the catalog (`ReferencedKeys`).
+    """
 
     map: PartitionMap
     places: tuple[int, ...]
-    partitions: dict[int, Referenced]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +67,7 @@ class Partitions:
     map: PartitionMap | InheritanceMap
     key: tuple[Expression, ...]
     changes: dict[int, TableChange]
-    """Of each partition that the statement may need, by its oid."""
+    """Of each partition that the statement is known to need, by its oid. An INSERT may reach others when it runs."""
     attnums: dict[int, dict[int, int]]
     """Of each partition's columns, by those of the table."""
 
@@ -83,7 +85,7 @@ class TableChange:
     index_predicates: dict[int, Expression]
     references: tuple[Referenced, ...]
     referencing: list[Referencing] = field(compare=False, repr=False)
-    """Filled after all tables of a cycle are known. Nothing that compares or walks a plan follows it."""
+    """Filled after all tables of a cycle are known, if keys may be lost. Nothing that compares or walks follows it."""
     defaults: dict[int, Expression]
     domains: tuple[tuple[int, Expression], ...]
     """(attnum, its value as one of the domain) of each column that is of a domain."""

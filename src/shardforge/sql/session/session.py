@@ -27,6 +27,7 @@ from shardforge.sql.catalog.passwords import system_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
+from shardforge.sql.execute.host import PlannedPartition
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.constants import is_empty
@@ -49,7 +50,7 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.session.transaction import shared_snapshots
+from shardforge.sql.session.transaction import late_partitions, shared_snapshots
 from shardforge.sql.session.transaction.admission import Replanner, admit
 from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.session.transaction.read_only import refusal
@@ -144,6 +145,10 @@ class Session(TransactionControl):
     ) -> Prepared:
         """Give an outline the plan for the partitions that these values need. Any other statement stays as it is."""
         return partition_plans.with_partitions(self, prepared, values, catalog)
+
+    async def reach_partition(self, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition:
+        """Lock a partition that the plan of a running INSERT lacks, and plan it unless the `known` plan holds."""
+        return await late_partitions.reach(self, oid, known, updates=updates)
 
     def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
         """Bind a part of a routine, and note what it depends on. The result is valid while `holds` is true of that."""

@@ -30,13 +30,21 @@ CREATE TABLE rest PARTITION OF t DEFAULT;
 INSERT INTO t VALUES (11, 'a', 1), (21, 'a', 2), (21, 'b', 3), (31, 'a', 4), (99, 'a', 5);
 """
 CASES = (
-    ("SELECT n FROM t WHERE day = 11", [(1,)], "t1"),
-    ("SELECT n FROM t WHERE day = 21 AND kind = 'b'", [(3,)], "t2b"),
-    ("SELECT n FROM t WHERE day IN (11, 31) ORDER BY 1", [(1,), (4,)], "t1 t3"),
-    ("SELECT n FROM t WHERE day >= 20 AND day < 30 AND kind > 'b'", [], "rest t2a"),
-    ("SELECT b.n FROM t a JOIN t b USING (day) WHERE a.day = 31", [(4,)], "t3"),
+    ("SELECT n FROM t WHERE day = 11", [(1,)], "t t1"),
+    ("SELECT n FROM t WHERE day = 21 AND kind = 'b'", [(3,)], "t t2b"),
+    ("SELECT n FROM t WHERE day IN (11, 31) ORDER BY 1", [(1,), (4,)], "t t1 t3"),
+    ("SELECT n FROM t WHERE day >= 20 AND day < 30 AND kind > 'b'", [], "rest t t2a"),
+    ("SELECT b.n FROM t a JOIN t b USING (day) WHERE a.day = 31", [(4,)], "t t3"),
     ("INSERT INTO t VALUES (12, 'x'), (22, 'c') RETURNING day", [(12,), (22,)], "t t1 t2 t2a"),
     ("INSERT INTO t VALUES (21, 'b') ON CONFLICT (day, kind) DO UPDATE SET n = 7 RETURNING n", [(7,)], "t t2 t2b"),
+    ("INSERT INTO t SELECT g, 'c' FROM generate_series(19, 20) g RETURNING day", [(19,), (20,)], "t t1 t2 t2a"),
+    (
+        "INSERT INTO t SELECT g, 'b' FROM unnest('{21}'::int[]) g"
+        " ON CONFLICT (day, kind) DO UPDATE SET n = 8 RETURNING n",
+        [(8,)],
+        "t t2 t2b",
+    ),
+    ("INSERT INTO t SELECT day + 1, kind FROM t1 RETURNING day", [(12,)], "rest t t1 t2 t2a t2b t3"),
     ("UPDATE t SET n = n + 1 WHERE day = 21 AND kind = 'a' RETURNING n", [(3,)], "t t2 t2a"),
     ("UPDATE t SET day = 32 WHERE day = 11 RETURNING tableoid::regclass::text", [("t3",)], "t t1 t3"),
     ("UPDATE t SET day = day + 50 WHERE day = 11 RETURNING day", [(61,)], "rest t t1 t2 t2a t2b t3"),

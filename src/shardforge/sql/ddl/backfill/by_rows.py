@@ -355,7 +355,7 @@ async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Ta
         if key.match_full and any(None in values and any(v is not None for v in values) for values in wanted):
             raise _dangling(ddl, table, key, target, None)
         complete = [values for values in wanted if None not in values]
-        sought = [keys.of(to_target(values)) for values in complete]
+        sought = [keys.of(to_target(values), ddl) for values in complete]
         found = await ddl.transaction.get_many([wanted_key or b"" for wanted_key in sought])
         for values, wanted_key, present in zip(complete, sought, found, strict=True):
             if present is None or wanted_key is None:

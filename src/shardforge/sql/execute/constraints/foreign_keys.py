@@ -20,6 +20,7 @@ from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import ExecContext, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker
+from shardforge.sql.execute.host import HasCatalog
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.table_changes import Referenced, TableChange
 from shardforge.txn.bulk.loaded import UNREAD
@@ -83,7 +84,7 @@ class ForeignKeys:
         """The keys that the checks of new rows lock at the end of their statement."""
         for reference in self._references:
             if not context.deferral.deferred(reference.key):
-                yield from reference.keys_of_rows(rows)
+                yield from reference.keys_of_rows(rows, context.session)
 
     def moved(self, change: Changed, between: Collection[int], run: Run) -> None:
         """A row has gone to another partition. For the keys to the tables above, that is an update.
@@ -117,19 +118,20 @@ class _Reference:
         """A new task for its checks. The caller keeps it, because it would make a cycle here."""
         return Task(self._change.table.id, self.key, self._check, self._first_keys)
 
-    def keys_of_rows(self, rows: Sequence[Row]) -> Iterator[tuple[bytes, Wish]]:
+    def keys_of_rows(self, rows: Sequence[Row], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
         """The keys that rows refer to."""
-        return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)))
+        return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)), user)
 
-    def _first_keys(self, due: Sequence[Referring]) -> Iterator[tuple[bytes, Wish]]:
-        return self._keys_of(dict.fromkeys(item[:-1] for item in each(due[:REFERENCED_MAX])))
+    def _first_keys(self, due: Sequence[Referring], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
+        return self._keys_of(dict.fromkeys(item[:-1] for item in each(due[:REFERENCED_MAX])), user)
 
-    def _keys_of(self, wanted: Collection[Values]) -> Iterator[tuple[bytes, Wish]]:
+    def _keys_of(self, wanted: Collection[Values], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
         wish = REFERENCED_ROW if self._keys.primary else REFERENCED_ENTRY
-        return ((key, wish) for key in map(self._key_of, each(wanted)) if key is not None)
+        keys = (self._key_of(values, user) for values in each(wanted))
+        return ((key, wish) for key in keys if key is not None)
 
-    def _key_of(self, values: Values) -> bytes | None:
-        return None if None in values else self._keys.of(self._to_target(values))
+    def _key_of(self, values: Values, user: HasCatalog) -> bytes | None:
+        return None if None in values else self._keys.of(self._to_target(values), user)
 
     def expect(self, task: Task, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Check later that the rows which are new, or refer to other values now, refer to something."""
@@ -184,7 +186,7 @@ class _Reference:
             return wanted
         found: list[tuple[Values, bytes]] = Pile()
         for values in each(wanted):
-            key = self._key_of(values)
+            key = self._key_of(values, run.exec.session)
             if key is None:
                 await self._refuse(values, wanted[values], run)
             elif not is_kept(run.transaction, key):
@@ -204,7 +206,7 @@ class _Reference:
         """Lock the row with this primary key; False where that is not all there is to do."""
         if len(run.transaction.locks) >= LOCKS_MIN:
             return False  # only `lock` turns many locks into spans
-        key = self._key_of(values) if self._keys.primary else None
+        key = self._key_of(values, run.exec.session) if self._keys.primary else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE)
         return lock is not None and lock.value is not None
 

@@ -139,7 +139,7 @@ class Incoming:
 
     async def _present(self, values: Values, run: Run) -> bool:
         """Whether the table that is referred to has a row with this key again."""
-        key = self._referenced.of(values)
+        key = self._referenced.of(values, run.exec.session)
         if key is None:
             return False
         [held] = await run.transaction.lock([key], LockStrength.KEY_SHARE, WaitPolicy.BLOCK)

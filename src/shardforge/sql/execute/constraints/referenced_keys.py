@@ -8,6 +8,8 @@ from typing import Any
 from shardforge.errors import unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
+from shardforge.sql.execute.host import HasCatalog
+from shardforge.sql.plan.changes import referenced_partition
 from shardforge.sql.plan.table_changes import Referenced
 from shardforge.sql.types.collation.values import keys_in
 
@@ -16,7 +18,7 @@ class ReferencedKeys:
     """Keys of a referenced table, by values in the order of the foreign key's target columns and of their types."""
 
     def __init__(self, referenced: Referenced) -> None:
-        self._parts = referenced.parts
+        self._referenced = referenced
         self._known: dict[int, ReferencedKeys] = {}
         space = IndexSpace(referenced.target, referenced.index)
         self._encode = space.unique_key
@@ -31,17 +33,20 @@ class ReferencedKeys:
         self.primary = referenced.index.primary
         """Whether rows are under these keys; else entries that name the rows."""
 
-    def of(self, values: Sequence[Any]) -> bytes | None:
-        """The key for these values; None where no partition would hold it."""
-        parts = self._parts
+    def of(self, values: Sequence[Any], user: HasCatalog) -> bytes | None:
+        """The key for these values; None where no partition would hold it. Partitions are those of the `user`."""
+        parts = self._referenced.parts
         if parts is None:
             own = [values[place] for place in self._order]
             if self._keyed is not None:
                 own = self._keyed(own)
             return self._encode(own, [values[place] for place in self._shard])
-        found = parts.map.find([values[place] for place in parts.places])
-        if found is None:
+        catalog, oid = user.catalog, parts.map.find([values[place] for place in parts.places])
+        partition = None if oid is None else catalog.table_by_id(oid)
+        if partition is None:
             return None
-        if found not in self._known:
-            self._known[found] = ReferencedKeys(parts.partitions[found])
-        return self._known[found].of(values)
+        known = self._known.get(partition.id)
+        if known is None or known._referenced.target is not partition:
+            known = ReferencedKeys(referenced_partition(catalog, self._referenced, partition))
+            self._known[partition.id] = known
+        return known.of(values, user)

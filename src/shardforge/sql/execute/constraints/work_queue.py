@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.calls.lock_messages import Wish
+from shardforge.sql.execute.host import HasCatalog
 from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Section, Spool
 from shardforge.sql.execute.spilling.spools import Spools
 
@@ -42,7 +43,7 @@ class Task:
         table: int,
         constraint: Deferrable | None,
         work: Callable[[Sequence[Any], Run], Awaitable[None]],
-        referenced: Callable[[Sequence[Any]], Iterable[tuple[bytes, Wish]]] | None = None,
+        referenced: Callable[[Sequence[Any], HasCatalog], Iterable[tuple[bytes, Wish]]] | None = None,
     ) -> None:
         self.table = table
         """The table whose change brings it about."""
@@ -129,10 +130,10 @@ class WorkQueue:
                     yield Pending(task, entries[start:end] if count <= FEW_ITEMS else Section(entries, start, end))
             yield_point()
 
-    def referenced(self, tasks: Container[Task]) -> Iterator[tuple[bytes, Wish]]:
+    def referenced(self, tasks: Container[Task], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
         """The rows that the work of these tasks locks before it does anything else."""
         for pending in self.pending(tasks):
             keys_of = pending.task.referenced
             if keys_of is None:
                 return
-            yield from keys_of(pending.items)
+            yield from keys_of(pending.items, user)

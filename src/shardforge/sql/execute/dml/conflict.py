@@ -20,7 +20,7 @@ from shardforge.sql.execute.constraints.row_security import RowTests, RowValues,
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.insert_locks import InsertLocks
 from shardforge.sql.execute.dml.modifiers import Inserter, Tests, Updater
-from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget, tables_of
+from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from shardforge.sql.execute.dml.target import ORDERED_ROWS_MAX, Changed, Target
 from shardforge.sql.execute.expressions import compile_expression
@@ -45,10 +45,10 @@ class _Arbiters:
     """The indexes of one stored table in which a proposed row may meet another."""
 
     def __init__(self, clause: tree.ConflictClause, named: Target, partition: Partition | None) -> None:
-        self._partition = partition
+        self.partition = partition
         self._target = target = named if partition is None else partition.target
         own: dict[int, Index] = {
-            index.id: index if partition is None else _part_of(index, named, target) for index in clause.arbiters
+            index.id: index if partition is None else _part_of(index, partition) for index in clause.arbiters
         }
         indexes = list(own.values()) or [one for one in target.table.indexes if one.admits_once or one.exclusion]
         self._deferrable = next((index for index in indexes if index.deferrable), None)
@@ -93,7 +93,7 @@ class _Arbiters:
     def decode(self, stored: bytes) -> Row:
         """A stored row, in the layout of the named table."""
         row: Row = self._target.writer.decode(stored)
-        return row if self._partition is None else self._partition.up(row)
+        return row if self.partition is None else self.partition.up(row)
 
     def row_key(self, row: Row) -> bytes:
         """The key of a stored row."""
@@ -124,7 +124,7 @@ class _Arbiters:
             )
 
     def _own(self, row: Row) -> Row:
-        return row if self._partition is None else self._partition.down(row)
+        return row if self.partition is None else self.partition.down(row)
 
     def _meant(self, run: Run) -> list[IndexWriter]:
         """The arbiters among the partial indexes that are named by parameters. Raises: 42P10."""
@@ -138,16 +138,14 @@ class _Arbiters:
         return found
 
 
-def _part_of(index: Index, named: Target, partition: Target) -> Index:
+def _part_of(index: Index, partition: Partition) -> Index:
     """A partition's part of an index of the named table, however many levels lie between. Raises: 42P10."""
-    parts = {index.id}
-    for change in tables_of(named.change):  # each table comes before its partitions
-        for own in change.table.indexes:
-            if own.parent in parts:
-                if change is partition.change:
-                    return own
-                parts.add(own.id)
-    raise QueryError(NO_ARBITER, "42P10")
+    for table in partition.path:
+        parts = [own for own in table.indexes if own.parent == index.id]
+        if not parts:
+            raise QueryError(NO_ARBITER, "42P10")
+        index = parts[0]
+    return index
 
 
 class Conflict:
@@ -165,7 +163,8 @@ class Conflict:
         self._strength = LockStrength.KEY_SHARE if clause.assignments is None else LockStrength.NO_KEY_UPDATE
         """How a row is locked that is met. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
         self._target = target = inserter.target
-        self._arbiters: dict[Partition | None, _Arbiters] = {}
+        self._arbiters: dict[int, _Arbiters] = {}
+        """By the oid of the table that stores the rows."""
         position, width = target.writer.position, len(target.writer.attnums)
         layout = {column: position[attnum] for attnum, column in clause.existing.items() if attnum in position}
         if 0 in clause.existing:
@@ -193,9 +192,10 @@ class Conflict:
 
     def _arbiters_of(self, row: Row, run: Run) -> _Arbiters:
         partition = self._target.of_row(row, run) if isinstance(self._target, PartitionedTarget) else None
-        found = self._arbiters.get(partition)
-        if found is None:
-            found = self._arbiters[partition] = _Arbiters(self._clause, self._target, partition)
+        oid = (self._target if partition is None else partition.target).table.id
+        found = self._arbiters.get(oid)
+        if found is None or found.partition is not partition:
+            found = self._arbiters[oid] = _Arbiters(self._clause, self._target, partition)
         return found
 
     def _beside(self, source: Row, old: Row | None) -> Row:

@@ -15,7 +15,7 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
 from shardforge.sql.execute.dml.insert_locks import Foresight, InsertLocks
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Inserter, rows_before
-from shardforge.sql.execute.dml.partitions import tables_of, target_of
+from shardforge.sql.execute.dml.partitions import PartitionedTarget, tables_of, target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.table_change import TableOperator, new_row_tests
@@ -163,8 +163,11 @@ class Insert(TableOperator):
         self.fires = self._inserter.in_turn
         """Whether triggers may change or skip rows."""
         tables = {part.table.id: part for part in tables_of(node.change)}
+        referenced = [one.target for part in tables.values() for one in part.references]
+        self._partitioned = target if isinstance(target, PartitionedTarget) else None
+        self._updates = updater is not None
         self.ends_as_whole = target.fires or any(
-            one.target.id in tables or node.change.within for part in tables.values() for one in part.references
+            one.id in tables or node.change.within or (one.bound and self._partitioned) for one in referenced
         )
         """Whether a COPY has to end after all its rows: triggers fire, or a row may refer to a later one."""
         locks = any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
@@ -232,6 +235,8 @@ class Insert(TableOperator):
         rows = await self._maker.rows(sources, run)
         for offset in self._maker.passing(rows, run):
             try:
+                if self._partitioned is not None:
+                    await self._partitioned.reach([rows[offset]], run, updates=self._updates)
                 await self._inserter.proposed([rows[offset]], run)
             except DatabaseError:
                 run.failed = offset
@@ -254,6 +259,8 @@ class Insert(TableOperator):
         kept = self._maker.passing(rows, run)
         if len(kept) < len(rows):
             rows, sources = [rows[offset] for offset in kept], [sources[offset] for offset in kept]
+        if self._partitioned is not None:
+            await self._partitioned.reach(rows, run, updates=self._updates)
         try:
             stored = await self._store(rows, sources, run, in_order=in_order, locks=locks)
         except DatabaseError:

@@ -4,6 +4,7 @@ A table with descendants (INHERITS) is changed in the same way: `OWNER_COLUMN` t
 
 `PartitionedTarget` takes the place of a `Target`. Its rows are in the layout of the partitioned table, and those of a
 partition may be in another. Only the partitions that store rows take part; the levels between them only route.
+The plan of an INSERT may lack partitions. Each execution then has to `reach` those of its rows before it routes them.
 Source: PostgreSQL 15, src/backend/executor/execPartition.c.
 """
 
@@ -16,8 +17,9 @@ from typing import Any
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.yielding import each
+from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.constraints.basic import PartitionRules
@@ -27,6 +29,7 @@ from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.host import PlannedPartition
 from shardforge.sql.plan.table_changes import TableChange
 
 
@@ -45,11 +48,13 @@ def tables_of(change: TableChange) -> Iterator[TableChange]:
 class Partition:
     """A partition that stores rows, and how these map to the rows of the table that the statement names."""
 
-    def __init__(self, above: Target, change: TableChange, attnums: Mapping[int, int], between: frozenset[int]) -> None:
+    def __init__(self, above: Target, change: TableChange, attnums: Mapping[int, int], path: tuple[Table, ...]) -> None:
         self.target = Target(change)
         self.attnums = attnums
         """The numbers of the partition's columns, by those of the table."""
-        self.between = between
+        self.path = path
+        """The tables below the named one that lead to this partition, and then this one."""
+        self.between = frozenset([table.id for table in path[:-1]])
         """The partitioned tables below the named one that hold this partition."""
         theirs, own = above.writer, self.target.writer
         self._oid = change.table.id
@@ -99,18 +104,20 @@ class _Level:
     """One partitioned table of a tree. It routes rows that are in the layout of the named table."""
 
     def __init__(
-        self, named: Target, change: TableChange, attnums: Mapping[int, int], between: frozenset[int] = frozenset()
+        self, named: Target, change: TableChange, attnums: Mapping[int, int], path: tuple[Table, ...] = ()
     ) -> None:
         assert change.partitions is not None, "it is partitioned"
         self._named = named
         self._change = change
         self._parts = change.partitions
         self._attnums = attnums
-        self._between = between
+        self._path = path
         position = named.writer.position
         layout = {ColumnId(own): position[attnum] for attnum, own in attnums.items() if attnum in position}
         self._key = [compile_expression(value, layout) for value in self._parts.key]
         self._known: dict[int, Partition | _Level] = {}
+        self._reached: dict[int, tuple[PlannedPartition, Partition | _Level]] = {}
+        """The partitions that the plan lacks, as they were last reached. An execution has its own in `Run.memo`."""
 
     def find(self, row: Row, ctx: Any) -> Partition:
         """The partition that stores such a row. Raises: 23514."""
@@ -118,8 +125,40 @@ class _Level:
         oid = self._parts.map.find(values)
         if oid is None:
             raise self._no_partition(values, ctx)
-        found = self._below(oid)
+        found: Partition | _Level = self._below(oid) if oid in self._parts.changes else ctx.memo[self][oid]
         return found if isinstance(found, Partition) else found.find(row, ctx)
+
+    async def reach(self, rows: Sequence[Row], run: Run, *, updates: bool) -> None:
+        """Lock and plan the partitions of these rows that the plan lacks."""
+        for oid, own in self._by_partition(rows, run).items():
+            if oid in self._parts.changes:
+                found = self._below(oid)
+            else:
+                reached: dict[int, Partition | _Level] = run.memo.setdefault(self, {})
+                if oid not in reached:
+                    reached[oid] = await self._reach(oid, run, updates=updates)
+                found = reached[oid]
+            if isinstance(found, _Level):
+                await found.reach(own, run, updates=updates)
+
+    def _by_partition(self, rows: Sequence[Row], run: Run) -> dict[int, list[Row]]:
+        found: dict[int, list[Row]] = {}
+        for row in rows:
+            try:
+                oid = self._parts.map.find([value(row, run) for value in self._key])
+            except QueryError:  # `find` raises it again, when it is the turn of this row
+                continue
+            if oid is not None:
+                found.setdefault(oid, []).append(row)
+        return found
+
+    async def _reach(self, oid: int, run: Run, *, updates: bool) -> Partition | _Level:
+        known = self._reached.get(oid)
+        planned = await run.exec.session.reach_partition(oid, None if known is None else known[0], updates=updates)
+        if known is None or known[0] is not planned:
+            change = planned.change
+            known = self._reached[oid] = planned, self._made(change, attnums_by_name(self._change.table, change.table))
+        return known[1]
 
     def all(self) -> Iterator[Partition]:
         """Every partition below that stores rows."""
@@ -130,14 +169,15 @@ class _Level:
         """One of the partitions; made when a row first belongs there."""
         found = self._known.get(oid)
         if found is None:
-            change, renamed = self._parts.changes[oid], self._parts.attnums[oid]
-            attnums = {attnum: renamed[own] for attnum, own in self._attnums.items() if own in renamed}
-            if change.partitions is None:
-                found = Partition(self._named, change, attnums, self._between)
-            else:
-                found = _Level(self._named, change, attnums, self._between | {oid})
-            self._known[oid] = found
+            found = self._known[oid] = self._made(self._parts.changes[oid], self._parts.attnums[oid])
         return found
+
+    def _made(self, change: TableChange, renamed: Mapping[int, int]) -> Partition | _Level:
+        attnums = {attnum: renamed[own] for attnum, own in self._attnums.items() if own in renamed}
+        path = (*self._path, change.table)
+        if change.partitions is None:
+            return Partition(self._named, change, attnums, path)
+        return _Level(self._named, change, attnums, path)
 
     def _no_partition(self, values: Sequence[Any], ctx: Any) -> QueryError:
         table = self._change.table
@@ -161,6 +201,10 @@ class PartitionedTarget(Target):
         self.rules = PartitionRules(change, self.writer, self.of_new_row)
         self.keys.any = True  # those of the partitions
         self.fires = any(part.table.triggers for part in self._tables)
+
+    async def reach(self, rows: Sequence[Row], run: Run, *, updates: bool) -> None:
+        """Lock and plan the partitions of new rows, where the plan lacks them. `updates`: ON CONFLICT may update."""
+        await self._top.reach(rows, run, updates=updates)
 
     def of_row(self, row: Row, ctx: Any) -> Partition:
         """The partition that stores a row."""

@@ -13,12 +13,13 @@ from typing import NamedTuple
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.inheritance import is_whole, members
-from shardforge.sql.bind.partition_maps import Kept
+from shardforge.sql.bind.partition_maps import Kept, partitions_in_order
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.plan.lost_keys import may_lose_keys
 
 
 class TableUse(NamedTuple):
@@ -36,27 +37,37 @@ def tables_used(
 
     `parts` are all nodes of the bound statement. `changed` has the partitions that it needs, unless it needs all.
     """
-    found: dict[int, TableUse] = {}
+    uses: list[tuple[Table | View, TableLockMode]] = []
+    for part in each(parts):
+        if isinstance(part, tree.Scan):
+            uses.append((part.table, TableLockMode.ACCESS_SHARE))
+        elif isinstance(part, tree.LockRows):
+            uses += [(table, TableLockMode.ROW_SHARE) for _, table in part.keys]
+        elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
+            kept = changed.get(part.table.id)
+            related = _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
+            uses += [(table, TableLockMode.ROW_EXCLUSIVE) for table in related]
+    for need in needs:  # only the rights still name a view or a partitioned table whose parts have taken its place
+        named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
+        if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
+            uses.append((named, TableLockMode.ACCESS_SHARE))
+    return _strongest(uses)
 
-    def use(table: Table | View, mode: TableLockMode) -> None:
+
+def used_by_partition(partition: Table, catalog: CatalogSnapshot, *, updates: bool) -> tuple[TableUse, ...]:
+    """What an INSERT has to lock for one more partition. `updates` says that it has ON CONFLICT DO UPDATE."""
+    related = _related(partition, catalog, {}, loses_keys=updates)
+    return _strongest([(table, TableLockMode.ROW_EXCLUSIVE) for table in related])
+
+
+def _strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[TableUse, ...]:
+    found: dict[int, TableUse] = {}
+    for table, mode in uses:
         known = found.get(table.id)
         if known is None or known.mode < mode:
             found[table.id] = TableUse(table.id, mode, table.name)
         if known is None and isinstance(table, Table) and is_unchecked(table):
             found[check_lock(table.id)] = TableUse(check_lock(table.id), TableLockMode.ACCESS_SHARE, table.name)
-
-    for part in each(parts):
-        if isinstance(part, tree.Scan):
-            use(part.table, TableLockMode.ACCESS_SHARE)
-        elif isinstance(part, tree.LockRows):
-            for _, table in part.keys:
-                use(table, TableLockMode.ROW_SHARE)
-        elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
-            for table in _related(part.table, catalog, changed.get(part.table.id)):
-                use(table, TableLockMode.ROW_EXCLUSIVE)
-    for need in needs:  # only the rights still name a view whose query has taken its place
-        if need.kind == "r" and isinstance(view := catalog.relation_by_id(need.oid), View):
-            use(view, TableLockMode.ACCESS_SHARE)
     return tuple(found[oid] for oid in sorted(found))
 
 
@@ -70,18 +81,20 @@ def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
     )
 
 
-def _related(table: Table, catalog: CatalogSnapshot, kept: Kept | None) -> list[Table]:
+def _related(table: Table, catalog: CatalogSnapshot, kept: Kept | None, *, loses_keys: bool) -> list[Table]:
     """The table, its partitions, those that reference it however far away, and those that any of these references.
 
     Where the descendants of a table are changed with it, it is a `whole_table`.
     The statement itself reaches only the `kept` partitions. The action of a foreign key may reach any.
+    Only a statement that `loses_keys` has such actions.
     """
-    named = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
-    seen: dict[int, Table] = {found.id: found for found in named}
-    if kept is not None:
-        below = filter(None, [catalog.table_by_id(oid) for oids in kept.values() for oid in oids])
-        seen.update((partition.id, partition) for partition in below)
-    reached = [oid for one in seen.values() for oid in (*one.referenced_by, *(one.partitions if kept is None else ()))]
+    waiting = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
+    seen: dict[int, Table] = {}
+    while waiting:
+        changed = waiting.pop()
+        seen[changed.id] = changed
+        waiting += partitions_in_order(catalog, changed, kept) if changed.partitioning else ()
+    reached = [oid for one in seen.values() for oid in one.referenced_by] if loses_keys else []
     followed = set(seen) if kept is None else set()
     while reached:
         other = catalog.table_by_id(reached.pop())

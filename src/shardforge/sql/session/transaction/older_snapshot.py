@@ -10,19 +10,33 @@ Source: PostgreSQL 15, pg_index.indcheckxmin; the manual, chapter 13.6 (Caveats)
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from shardforge.errors import serialization_failure, unsupported
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.snapshot import Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState
 
 
 def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> Prepared:
     """The statement without indexes that are newer than the snapshot; 40001 when rows of a table are."""
+    without = without_newer_indexes(session, prepared.locks, snapshot)
+    if without is None:
+        return prepared
+    again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
+    return session.runner.with_partitions(again, prepared.chosen_for, without)
+
+
+def without_newer_indexes(
+    session: SessionState, uses: Sequence[TableUse], snapshot: Timestamp
+) -> CatalogSnapshot | None:
+    """The catalog for reading these tables at the snapshot, or None if the present one suits. Raises: 40001."""
     catalog, unseen = session.catalog, session.instance.catalog.unseen
 
     def is_newer(table: Table, number: int, oid: int) -> bool:
@@ -33,7 +47,7 @@ def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> P
         return replace(index, state="newer") if newer else index
 
     changes = []
-    for use in prepared.locks:
+    for use in uses:
         table = catalog.table_by_id(use.table)
         if table is None:
             continue
@@ -48,8 +62,4 @@ def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> P
         if indexes != table.indexes:
             changed = replace(table, indexes=indexes)
             changes.append(Change("relation", catalog.database.id, table.id, changed))
-    if not changes:
-        return prepared
-    without = catalog.with_changes(changes)
-    again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
-    return session.runner.with_partitions(again, prepared.chosen_for, without)
+    return catalog.with_changes(changes) if changes else None

@@ -8,13 +8,14 @@ from typing import Any
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.parse import Statement
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState
 
 
-async def _lock_tables(session: SessionState, prepared: Prepared) -> None:
+async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
     """Lock what the statement uses. A DDL may have come first."""
     locks, owner = session.instance.catalog.locks, session.lock_owner
-    for table, mode, name in prepared.locks:
+    for table, mode, name in uses:
         if not locks.try_acquire(owner, table, mode):
             await locks.acquire(owner, table, mode, timeout_ms=session.settings.lock_timeout_ms, name=name)
 
@@ -32,7 +33,7 @@ async def prepare_locked(
     session.transaction()  # the locks end with it
     while True:
         prepared = session.runner.prepare_part(statement, types, variables, part=part, lifts=lifts)
-        await _lock_tables(session, prepared)
+        await lock_tables(session, prepared.locks)
         if session.is_fresh(prepared):
             return prepared
 
@@ -42,7 +43,7 @@ async def locked(session: SessionState, prepared: Prepared, params: Sequence[Any
     while True:
         if prepared.outline is not None:
             prepared = session.runner.with_partitions(prepared, params)
-        await _lock_tables(session, prepared)
+        await lock_tables(session, prepared.locks)
         if not prepared.has_plan or session.is_current(prepared):
             return prepared
         prepared = session.refreshed(prepared)
