@@ -53,7 +53,7 @@ class HasCatalog(Protocol):
 
 
 class PlannedPartition(Protocol):
-    """The plan of a partition that an INSERT has reached while it ran (`transaction/late_partitions.py`)."""
+    """The plan of a partition that an INSERT has reached while it ran (`preparing/late_partitions.py`)."""
 
     @property
     def change(self) -> TableChange: ...

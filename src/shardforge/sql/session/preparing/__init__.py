@@ -12,6 +12,9 @@
     list_parameters   turns a list of parameters into one array
     values_plans      turns the rows of a long VALUES into one parameter
     tree_equality     compares two bound trees
+    partition_plans   gives a statement the plan for the partitions that its values need
+    late_partitions   plans and locks a partition when an INSERT has the first row for it
+    tenant_plans      gives a tenant a copy of the plan of another one
 
 Invariant: a plan is made over a `recording` of the catalog, so its dependencies name all that it has read there
 (docs/design/plan-cache.md).
