@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import re
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +17,10 @@ TRIMS: Final = 3
 """Large work is freed little by little, so one trim would come too soon."""
 _REUSED_BYTES_MAX: Final = 31 << 20
 """glibc always takes a block of 32 MB from the system."""
+_KEPT_FACTOR: Final = 4
+_TRIM_THRESHOLD: Final = re.compile(r"glibc\.malloc\.trim_threshold=(\d+)(?::|$)")
+_M_TRIM_THRESHOLD: Final = -1
+_INT_MAX: Final = (1 << 31) - 1
 
 
 def trim() -> None:
@@ -31,6 +37,23 @@ def reuse_large_blocks() -> None:
     In a node it has no effect, because a node fixes that size when it starts.
     """
     bytes(_REUSED_BYTES_MAX)
+
+
+def keep_freed() -> None:
+    """Let a node's heaps keep more of what is freed, for a stream of blocks. It holds until `keep_trimmed` looks."""
+    _set_trim_threshold(_KEPT_FACTOR)
+
+
+def _set_trim_threshold(factor: int) -> None:
+    """Set a multiple of the threshold that the process was started with. Without one, glibc adapts it by itself."""
+    given = _TRIM_THRESHOLD.search(os.environ.get("GLIBC_TUNABLES", ""))
+    if given is not None and (mallopt := _mallopt()) is not None:
+        mallopt(_M_TRIM_THRESHOLD, min(factor * int(given[1]), _INT_MAX))
+
+
+@cache
+def _mallopt() -> Callable[[int, int], int] | None:
+    return getattr(ctypes.CDLL(None), "mallopt", None)
 
 
 def resident_bytes() -> int:
@@ -66,5 +89,6 @@ async def keep_trimmed(limit: int, is_busy: Callable[[], bool]) -> None:
     trims = Trims(limit)
     while True:
         await asyncio.sleep(LOOK_SECONDS)
+        _set_trim_threshold(1)
         if trims.is_due(resident_bytes(), busy=is_busy()):
             await asyncio.to_thread(trim)

@@ -21,6 +21,7 @@ from shardforge.backup.transfer import PART_BYTES, Parts
 from shardforge.encoding.compression import decompressed
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.heap import keep_freed
 from shardforge.server.grpc.execution import Caller
 from shardforge.server.grpc.requests import answer, check_superuser, read
 from shardforge.shard.timeline.timeline import Timeline
@@ -54,6 +55,7 @@ class BackupCalls:
             check_superuser(caller, "make or restore a backup")
             if self._cluster is None or self._cluster.instance is not instance:
                 self._cluster = LocalCluster(instance)
+            keep_freed()  # each page is copied several times on its way
             return await call(self._cluster, data)
 
         return answered
