@@ -40,7 +40,7 @@ from shardforge.sql.session.introspection import Introspection
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
-from shardforge.sql.session.preparing import late_partitions, partition_plans, shared_snapshots
+from shardforge.sql.session.preparing import late_partitions, partition_plans
 from shardforge.sql.session.preparing.lookup import Request, find
 from shardforge.sql.session.preparing.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
@@ -50,6 +50,7 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.transaction import shared_snapshots
 from shardforge.sql.session.transaction.admission import Replanner, admit
 from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
 from shardforge.sql.session.transaction.read_only import refusal
