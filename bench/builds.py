@@ -3,8 +3,8 @@
     python -m bench.builds [--rounds 3] [--rows 300000] [--application FOLDER] [--scale 1]
 
 It adds a foreign key to a table of `--rows` rows: with ten rows for each key, and with one. `--application`: it then
-loads an application's tables, and runs the rest of its schema once. That folder has a `schema.sql` with the line
-"-- after the rows", and a `generate.py` whose `tables(scale)` gives the lines of each table for COPY.
+loads an application's tables, and gives them their indexes and keys once. That folder has a `schema.sql`, in which
+these follow the line "-- after the rows", and a `generate.py` whose `tables(scale)` gives each table's lines for COPY.
 
 The figures are seconds of processor time of all of a server's processes. They include what the work leaves to the
 background, such as compactions and samples. The tables are analyzed before, because their load has earned that.
@@ -36,6 +36,7 @@ KEYED = [
 ]
 KEYS = {"ten rows a key": ("customer_id", "customer"), "one row a key": ("basket_id", "basket")}
 AFTER_THE_ROWS = "-- after the rows\n"
+BUILDING = re.compile(r"\s*(CREATE (UNIQUE INDEX|INDEX|EXTENSION)|ALTER TABLE \w+ ADD) ")
 COPY_LINES = 5000
 QUIET_LOOKS = 3
 """So many half seconds in a row have to be quiet, because a sample waits for a second."""
@@ -119,13 +120,13 @@ def compare_keys(servers: Sequence[Running], rows: int, rounds: int) -> None:
 
 
 def compare_application(servers: Sequence[Running], folder: Path, scale: float) -> None:
-    """Print the cost of the part of an application's schema that follows its rows."""
+    """Print the cost of the indexes and keys of an application's schema."""
     first, _, last = (folder / "schema.sql").read_text().partition(AFTER_THE_ROWS)
     tables: Tables = runpy.run_path(str(folder / "generate.py"))["tables"](scale)
     costs = []
     for server in servers:
         load(server, statements(first), tables)
-        costs.append(cost(server, statements(last)))
+        costs.append(cost(server, list(filter(BUILDING.match, statements(last)))))
     show(f"indexes and keys of {len(tables)} tables, {sum(map(len, tables.values())):,} rows", *costs)
 
 

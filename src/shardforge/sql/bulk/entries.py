@@ -22,7 +22,6 @@ from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.bulk.distinct import Coded, distinct
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
-from shardforge.sql.types import oids
 from shardforge.sql.types.collation.columns import column_keys
 from shardforge.sql.types.collation.values import key_type, value_key
 from shardforge.storage.rows.rowblocks import Column, Mask, column_with, of_matrix
@@ -80,7 +79,7 @@ def parts_of(table: Table, index: Index) -> list[KeyPart]:
     return [
         KeyPart(
             part.column_id if part.expression is None and not part.sort_keys else _COMPUTED + place,
-            oids.BYTEA if part.sort_keys else _value_type(table, part),
+            key_type(_value_type(table, part)) if part.sort_keys else _value_type(table, part),
             part.descending,
             part.nulls_first,
             part.recorded_order,

@@ -84,9 +84,7 @@ _TERM_PARTS: Final = (IndexColumn(0, type_oid=21), IndexColumn(0, type_oid=_BYTE
 
 def _key_type(table: Table, part: IndexColumn) -> int:
     """The type of what keys have of a column."""
-    if part.sort_keys:
-        return _BYTEA
-    return key_type(_value_type(table, part)) if part.order else _value_type(table, part)
+    return key_type(_value_type(table, part)) if part.order or part.sort_keys else _value_type(table, part)
 
 
 def _value_type(table: Table, part: IndexColumn) -> int:

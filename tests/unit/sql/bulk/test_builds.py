@@ -104,6 +104,7 @@ INDEXES = {
     "UNIQUE INDEX {} ON t (a) WHERE id < 50": False,
     "INDEX {} ON t (a) WHERE late > 5": False,
     "INDEX {} ON t (name COLLATE loose, (a > 5), (ARRAY[a]), (md5(name)::uuid))": False,
+    "INDEX {} ON t (tags COLLATE loose)": False,
     "INDEX {} ON t USING gin (to_tsvector('english', name), tags) WHERE m = 'glad'": False,
     "INDEX {} ON t USING gin (lower(name) gin_trgm_ops, doc)": False,
     "INDEX {} ON t (twice(a)) WHERE twice(late) > a": True,
@@ -231,6 +232,21 @@ async def test_a_duplicate_is_shown_without_reading_the_table(monkeypatch: pytes
         assert (await failure(session, text.format(""))).detail.endswith("=(1) is duplicated.")
         assert counts.rows == 0
         assert (await failure(session, text.format("CONCURRENTLY"))).sqlstate == "23505"
+
+
+@pytest.mark.parametrize("wanted", [False, True])
+async def test_arrays_are_keys_in_a_nondeterministic_collation(monkeypatch: pytest.MonkeyPatch, wanted: bool) -> None:
+    use_workers(monkeypatch, wanted)
+    async with filled() as session:
+        await run_script(
+            session,
+            """CREATE TABLE u (id int PRIMARY KEY, names text[] COLLATE loose);
+            INSERT INTO u SELECT n, ARRAY['a', NULL, 'b' || n] FROM generate_series(1, 30) n;
+            CREATE UNIQUE INDEX ON u (names);
+            SET enable_seqscan = off""",
+        )
+        assert await run(session, "SELECT id FROM u WHERE names = '{A,NULL,B7}'") == [(7,)]
+        assert (await failure(session, "INSERT INTO u VALUES (0, '{A,NULL,B7}')")).sqlstate == "23505"
 
 
 @pytest.mark.parametrize("key", ["(tenant, code)", "(code)", "(tenant, code) WHERE id > 0"])
