@@ -17,12 +17,13 @@ from pathlib import Path
 
 from sortedcontainers import SortedDict
 
+from shardforge.encoding.accounts import account_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Pair, Removals, Write
 from shardforge.storage.mvcc import NOTES
 from shardforge.storage.sst.writer import read_pairs
-from shardforge.storage.tally import Tally, count_pair
+from shardforge.storage.tally import Tally, count_pair, user_key_at
 
 _SCAN_CHUNK = 256
 CHECKPOINT_NAME = "pairs"
@@ -331,12 +332,16 @@ class MemoryEngine:
         return len(self._unflushed)
 
     def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
-        """Write the present state to a new folder; `from_checkpoint` reads it."""
-        del accounts
+        """Write the present state to a new folder; `from_checkpoint` reads it.
+
+        With `accounts` it leaves out all other versions, so whoever relies on them fails in simulations too.
+        """
         path.mkdir()
         with self.lock, (path / CHECKPOINT_NAME).open("wb") as file:
             for key, value in self.pairs.items():
-                file.write(_LENGTHS.pack(len(key), len(value)) + key + value)
+                at = user_key_at(key)
+                if not (accounts and at) or account_of(key, at) in accounts:
+                    file.write(_LENGTHS.pack(len(key), len(value)) + key + value)
 
     @classmethod
     def from_checkpoint(cls, path: Path) -> MemoryEngine:
