@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from threading import Lock
 from typing import Final, NamedTuple
 
 from shardforge.encoding.accounts import NOBODY, account_of
@@ -52,7 +51,6 @@ class RecentWrites:
         """Earlier segments with their numbers of writes, the newest first."""
         self._touched: list[set[bytes]] = [set()]
         """The accounts that were written to between the beginnings of flushes that have not ended, the newest last."""
-        self._flushes = Lock()
 
     def note(self, batch: Sequence[tuple[bytes, bytes | None]]) -> bool:
         """Count a batch that has been written. Return whether it is time to call `close_segment`."""
@@ -71,17 +69,15 @@ class RecentWrites:
         self._touched[-1].add(_EVERYBODY)
 
     def begin_flush(self) -> list[set[bytes]]:
-        """A flush is about to begin. Return what it covers, for `end_flush`."""
-        with self._flushes:
-            covered = self._touched
-            self._touched = [*covered, set()]
+        """A flush is about to begin. Return what it covers, for `end_flush`. One thread at a time may call these two."""
+        covered = self._touched
+        self._touched = [*covered, set()]
         return covered
 
     def end_flush(self, covered: list[set[bytes]]) -> None:
         """That flush has succeeded."""
         done = set(map(id, covered))
-        with self._flushes:
-            self._touched = [accounts for accounts in self._touched if id(accounts) not in done]
+        self._touched = [accounts for accounts in self._touched if id(accounts) not in done]
 
     def are_flushed(self, accounts: Collection[bytes]) -> bool:
         """Whether files surely have all writes and removals of versions of these accounts."""

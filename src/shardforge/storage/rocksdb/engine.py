@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from threading import Lock
 from typing import Final
 
 import rocksdict
@@ -108,6 +109,7 @@ class RocksEngine(RocksReader):
         self._errors = 0
         """How many failures in the background are known to be over."""
         self._recent = RecentWrites()
+        self._noting_flush = Lock()
         self._file_tally = FileTally()
         shared.add(self)
         try:
@@ -282,7 +284,8 @@ class RocksEngine(RocksReader):
         if not self.can_flush():
             raise no_space()
         cleared, database, pieces, recent = self._cleared, self._database, self._pieces, self._recent
-        covered = recent.begin_flush()
+        with self._noting_flush:
+            covered = recent.begin_flush()
         unused = pieces.unused(partial(self.scan_stubs, PIECES, PIECES_END))
         try:
             database.flush(wait=True)
@@ -291,7 +294,8 @@ class RocksEngine(RocksReader):
             pieces.remove(unused)
         except Exception as error:
             raise self._failure(error, "flush data", database) from error
-        recent.end_flush(covered)
+        with self._noting_flush:
+            recent.end_flush(covered)
         self._flushed = max(self._flushed, cleared)
         self._cursors = []
 
