@@ -69,7 +69,7 @@ class RecentWrites:
         self._touched[-1].add(_EVERYBODY)
 
     def begin_flush(self) -> list[set[bytes]]:
-        """A flush is about to begin. Return what it covers, for `end_flush`. One thread at a time may call these two."""
+        """A flush is about to begin. Return what it covers, for `end_flush`. One thread at a time calls these two."""
         covered = self._touched
         self._touched = [*covered, set()]
         return covered
