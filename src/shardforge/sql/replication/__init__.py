@@ -6,6 +6,7 @@
     slots       takes and moves slots for a session, and limits how far they may fall behind
     sender      runs one stream, with its keepalives and the consumer's confirmations
     decoder     turns a change feed over the published tables and the catalog into whole transactions
+    eras        has the catalog and the published tables as they were at a commit
     order       puts the changes within a transaction into an order that a subscriber can apply
     tables      makes the messages for the rows of one table
     pgoutput    writes and reads the messages as bytes; `sql.subscriptions` uses it too

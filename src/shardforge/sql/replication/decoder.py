@@ -13,7 +13,7 @@ Invariant: the changes of a transaction, and their order, depend only on what is
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter, itemgetter
@@ -21,33 +21,29 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from shardforge.encoding.keys import prefix_end
-from shardforge.ids import INFINITY, Bounds, Timestamp
+from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog import snapshot as snapshots
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_finder
-from shardforge.sql.catalog.loading import snapshots_of
+from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication import journal
-from shardforge.sql.catalog.replication.publishing import Published, publications, published
 from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.catalog.replication.slots import Slot
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot
+from shardforge.sql.catalog.snapshot import KIND_OF
 from shardforge.sql.replication import pgoutput
+from shardforge.sql.replication.eras import CATALOG, Era, Spans, catalog_at
 from shardforge.sql.replication.options import Options
 from shardforge.sql.replication.order import Order, Replay, Versions
 from shardforge.sql.replication.tables import Format, SentTable
-from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.encodings import encode
 from shardforge.txn.feeds.feed import BATCH, Change, Feed, behind, read_changes, rows_at
 
-_CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
 _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", "extra_float_digits", "bytea_output")
 
 T = TypeVar("T")
@@ -57,69 +53,14 @@ Noted = tuple[SentTable, journal.Step] | journal.Message
 """An entry of the journal that the consumer wants."""
 
 
-class _Spans:
-    """The `Keys` that a feed follows: the rows of some tables, and perhaps the catalog and the journal."""
-
-    def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
-        self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
-        self._shared = any(table.sharding.kind == "colocated" for table in tables)
-        self.table_of = table_finder(tables)
-        self._only = next((IndexSpace(one, one.indexes[0]) for one in tables if len(tables) == 1 and not more), None)
-
-    def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
-        """Return the function by which a scan of one table seeks past the others."""
-        return None if self._only is None else self._only.onward()
-
-    def owner_filter(self) -> bytes:
-        """Return the remote filter that does the same at another node."""
-        return b"" if self._only is None else self._only.owner_filter()
-
-    def whole(self) -> list[Bounds]:
-        """Return the spans in the order of their keys."""
-        return sorted(self._spans)
-
-    def owner(self) -> Callable[[bytes], bool] | None:
-        """Return a test for the keys of these tables if colocated ones share their spans, and otherwise None."""
-        return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
-
-    def infix(self) -> bytes:
-        """Return the bytes that all these keys contain. The keys of several tables have none in common."""
-        return b""
-
-
 def _of_catalog(key: bytes) -> bool:
     return key.startswith(codec.CATALOG_PREFIX)
-
-
-class _Era:
-    """The tables that are published between two changes of the catalog."""
-
-    def __init__(self, catalog: CatalogSnapshot, names: Collection[str], form: Format) -> None:
-        self.catalog = catalog
-        self.functions = CatalogFunctions(catalog, (), form.settings)
-        wanted = [publication for publication in publications(catalog) if publication.name in names]
-        self._by: dict[int, list[Published]] = {}
-        self.tables: dict[int, Table] = {}
-        for table in each(sorted(catalog.tables(), key=attrgetter("id"))):
-            by = [one for publication in wanted if (one := published(catalog, publication, table))]
-            if by and (table.partitioning is None or any(one.publication.via_root for one in by)):
-                self._by[table.id], self.tables[table.id] = by, table
-        self.storages = {storage_number(table): oid for oid, table in self.tables.items()}
-        self.spans = _Spans(self.tables.values(), _CATALOG, *journal.spans(catalog.database.id))
-        self._form = form
-        self._sent: dict[int, SentTable] = {}
-
-    def sent(self, oid: int) -> SentTable:
-        """Return the object that makes a published table's messages."""
-        if oid not in self._sent:
-            self._sent[oid] = SentTable(self.catalog, self.tables[oid], self._by[oid], self._form)
-        return self._sent[oid]
 
 
 class Decoder:
     """Decodes the changes of one slot. Make it with `open`, use it on a preemptible stack, and close it."""
 
-    _era: _Era
+    _era: Era
     _feed: Feed
 
     def __init__(self, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> None:
@@ -150,13 +91,8 @@ class Decoder:
     async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
         """Open a decoder that sends a slot's changes after `asked`. Raises: 72000 if they are no longer kept."""
         decoder, since = cls(session, options, slot, asked), slot.kept
-        rows = [row async for rows in rows_at(session.coordinator, _Spans((), _CATALOG), since) for _, row in rows]
-        described = [(KIND_OF[type(found)], database, found) for database, found in map(codec.decode_row, each(rows))]
-        decoder._era = _Era(
-            snapshots_of(described, session.catalog.virtual_by_version)[session.catalog.database.id],
-            options.publications,
-            decoder._form,
-        )
+        catalog = await catalog_at(session.instance.catalog, session.catalog, since)
+        decoder._era = Era(catalog, options.publications, decoder._form)
         decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
         return decoder
 
@@ -189,9 +125,9 @@ class Decoder:
                     yield batch
             yield self._take_messages()
             feed.advance(self.position)
-            if (new := self._era) is not old and new.storages != old.storages:
-                added = [table for table in new.tables.values() if storage_number(table) not in old.storages]
-                await feed.switch_to(new.spans, _Spans(added).whole())
+            if (new := self._era).spans is not old.spans:
+                added = [table for table in new.changed_tables() if storage_number(table) not in old.storages]
+                await feed.switch_to(new.spans, Spans(added).whole())
                 await feed.fill(until)
             await yield_now()
         feed.advance(until)
@@ -214,23 +150,29 @@ class Decoder:
     async def _decode_one(self, timestamp: Timestamp) -> Batches:
         """Decode one transaction, which may be of any size and may have changed the catalog."""
         self._timestamp, old = timestamp, self._era
-        of_catalog = self._read((timestamp, _CATALOG[0]), (timestamp, _CATALOG[1]), _of_catalog)
+        of_catalog = self._read((timestamp, CATALOG[0]), (timestamp, CATALOG[1]), _of_catalog)
         redefined = [_redefinition(one) async for some in of_catalog for one in some]
-        new = self._era = _Era(old.catalog.advanced(redefined), self._names, self._form) if redefined else old
-        before = {oid: old.catalog.table_by_id(oid) for oid in new.tables}
-        refilled = [new.sent(oid) for oid, table in new.tables.items() if _is_refilled(before[oid], table)]
+        new = self._era = Era(old.catalog.advanced(redefined), self._names, self._form, old) if redefined else old
+        tables = new.changed_tables() if redefined else []
+        before = {table.id: old.catalog.table_by_id(table.id) for table in tables}
+        refilled = [new.sent(table.id) for table in tables if _is_refilled(before[table.id], table)]
         left_out = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
-        storages = {storage: oid for storage, oid in old.storages.items() if oid not in left_out}
-        rows = _Spans([old.tables[oid] for oid in storages.values()])
         # The rows of a dropped table may have layouts that neither catalog knows, so its steps are not read.
-        journaled = {storage: oid for storage, oid in storages.items() if oid in new.tables}
+        journaled = old.storages.copy()
+        for oid in new.changed if redefined else ():
+            if oid in old.tables and (oid in left_out or oid not in new.tables):
+                del journaled[storage_number(old.tables[oid])]
+
+        def table_of(key: bytes) -> int | None:
+            oid = old.spans.table_of(key)
+            return None if oid in left_out else oid
 
         def sent(oid: int) -> SentTable:
             return (new if storage_number(old.tables[oid]) in new.storages else old).sent(oid)
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
-            async for some in self._read((timestamp, b""), behind(timestamp), rows.table_of):
-                yield [(sent(rows.table_of(change.key) or 0), change) for change in some]
+            async for some in self._read((timestamp, b""), behind(timestamp), table_of):
+                yield [(sent(table_of(change.key) or 0), change) for change in some]
 
         async for _ in self._rows(changes, partial(self._entries, journaled, sent)):
             yield self._take_messages()
@@ -307,7 +249,7 @@ class Decoder:
 
     # ---- new storages ----------------------------------------------------------------------------
 
-    async def _send_emptying(self, old: _Era, tables: Sequence[SentTable]) -> Batches:
+    async def _send_emptying(self, old: Era, tables: Sequence[SentTable]) -> Batches:
         """Send the TRUNCATE or the deletes that remove the rows which these tables had before the transaction."""
         emptied: list[SentTable] = []
         for one in tables:
@@ -329,7 +271,7 @@ class Decoder:
             self._add(pgoutput.truncate([one.oid for one in emptied]))
 
     async def _had_rows(self, table: Table) -> bool:
-        found = rows_at(self._coordinator, _Spans([table]), Timestamp(self._timestamp - 1))
+        found = rows_at(self._coordinator, Spans([table]), Timestamp(self._timestamp - 1))
         try:
             return await anext((True async for rows in found if rows), False)
         finally:
@@ -337,7 +279,7 @@ class Decoder:
 
     async def _delete_all(self, table: SentTable) -> Batches:
         if "delete" in table.actions:
-            async for rows in rows_at(self._coordinator, _Spans([table.table]), Timestamp(self._timestamp - 1)):
+            async for rows in rows_at(self._coordinator, Spans([table.table]), Timestamp(self._timestamp - 1)):
                 for _, value in each(rows):
                     if table.passes("delete", row := table.decode(value)):
                         self._send(table, table.delete(row))
@@ -349,7 +291,7 @@ class Decoder:
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
             for table in (one for one in tables if "insert" in one.actions):
-                async for rows in rows_at(self._coordinator, _Spans([table.table]), timestamp):
+                async for rows in rows_at(self._coordinator, Spans([table.table]), timestamp):
                     yield [(table, Change(timestamp, key, None, value)) for key, value in rows]
 
         async def steps() -> Portions[Noted]:

@@ -5,7 +5,7 @@ Source: PostgreSQL 15, chapter 31.1 to 31.4; src/backend/catalog/pg_publication.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from shardforge.errors import QueryError
@@ -77,27 +77,60 @@ def identity_names(table: Table) -> set[str]:
     return set() if index is None else _names(table, tuple(part.column_id for part in index.columns))
 
 
+class Coverage:
+    """The tables that one publication has."""
+
+    def __init__(self, publication: Publication) -> None:
+        self._publication = publication
+        self._listed = {entry.table: entry for entry in publication.tables}
+        self._schemas = {entry.schema for entry in publication.schemas}
+
+    def of(self, catalog: CatalogSnapshot, table: Table) -> Published | None:
+        """How the publication sends a table's changes; None if it does not."""
+        if not is_publishable(table):
+            return None
+        publication, listed, schemas = self._publication, self._listed, self._schemas
+        named = [
+            one
+            for one in lineage(catalog, table)
+            if publication.all_tables or one.id in listed or one.schema_id in schemas
+        ]
+        if not named:
+            return None
+        shown = named[-1] if publication.via_root else table
+        return Published(publication, shown, None if shown.schema_id in schemas else listed.get(shown.id))
+
+    def candidates(self, catalog: CatalogSnapshot) -> set[int]:
+        """The oids of the relations that it may have. It has no others."""
+        if self._publication.all_tables:
+            return set(catalog.relations_by_id.unordered())
+        inside = [found.id for schema in self._schemas for found in catalog.relations_of_schema(schema)]
+        return with_partitions(catalog, [*self._listed, *inside])
+
+
+def with_partitions(catalog: CatalogSnapshot, oids: Iterable[int]) -> set[int]:
+    """These oids, and those of the partitions of their tables at every level."""
+    found, waiting = set[int](), list(oids)
+    while waiting:
+        oid = waiting.pop()
+        if oid not in found and (table := catalog.table_by_id(oid)) is not None:
+            waiting += table.partitions
+        found.add(oid)
+    return found
+
+
 def published(catalog: CatalogSnapshot, publication: Publication, table: Table) -> Published | None:
     """How a publication sends a table's changes; None if it does not."""
-    if not is_publishable(table):
-        return None
-    listed = {entry.table: entry for entry in publication.tables}
-    schemas = {entry.schema for entry in publication.schemas}
-    named = [
-        one for one in lineage(catalog, table) if publication.all_tables or one.id in listed or one.schema_id in schemas
-    ]
-    if not named:
-        return None
-    shown = named[-1] if publication.via_root else table
-    return Published(publication, shown, None if shown.schema_id in schemas else listed.get(shown.id))
+    return Coverage(publication).of(catalog, table)
 
 
 def tables_of(catalog: CatalogSnapshot, publication: Publication) -> list[Published]:
     """The tables that a subscriber has to have, each once."""
     found: dict[int, Published] = {}
-    for table in sorted(catalog.tables(), key=lambda table: table.id):
-        if table.partitioning is None or publication.via_root:
-            one = published(catalog, publication, table)
+    coverage = Coverage(publication)
+    for table in map(catalog.table_by_id, sorted(coverage.candidates(catalog))):
+        if table is not None and (table.partitioning is None or publication.via_root):
+            one = coverage.of(catalog, table)
             if one is not None:
                 found[one.shown.id] = one
     return list(found.values())

@@ -1,0 +1,148 @@
+"""What a decoder knows between two changes of the catalog: the definitions of that time, and the published tables.
+
+The first era takes the process's own catalog back to the slot's position. Each later one reads only what has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.ids import Bounds, Timestamp
+from shardforge.scheduler.shared_map import SharedMap
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_finder
+from shardforge.sql.catalog.loading import snapshots_of
+from shardforge.sql.catalog.replication import journal
+from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
+from shardforge.sql.catalog.sharing import journal as catalog_log
+from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.replication.tables import Format, SentTable
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.feeds.feed import rows_at
+
+CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
+
+
+class Spans:
+    """The `Keys` that a feed follows: the rows of some tables, and perhaps the catalog and the journal."""
+
+    def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
+        self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
+        self._shared = any(table.sharding.kind == "colocated" for table in tables)
+        self.table_of = table_finder(tables)
+        self._only = next((IndexSpace(one, one.indexes[0]) for one in tables if len(tables) == 1 and not more), None)
+
+    def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
+        """Return the function by which a scan of one table seeks past the others."""
+        return None if self._only is None else self._only.onward()
+
+    def owner_filter(self) -> bytes:
+        """Return the remote filter that does the same at another node."""
+        return b"" if self._only is None else self._only.owner_filter()
+
+    def whole(self) -> list[Bounds]:
+        """Return the spans in the order of their keys."""
+        return sorted(self._spans)
+
+    def owner(self) -> Callable[[bytes], bool] | None:
+        """Return a test for the keys of these tables if colocated ones share their spans, and otherwise None."""
+        return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
+
+    def infix(self) -> bytes:
+        """Return the bytes that all these keys contain. The keys of several tables have none in common."""
+        return b""
+
+
+class Era:
+    """The tables that are published between two changes of the catalog."""
+
+    def __init__(self, catalog: CatalogSnapshot, names: Collection[str], form: Format, old: Era | None = None) -> None:
+        """`old` is the era before this one."""
+        self.catalog: CatalogSnapshot = catalog
+        self.functions = CatalogFunctions(catalog, (), form.settings)
+        self.tables: SharedMap[int, Table] = old.tables.copy() if old else SharedMap()
+        self.storages: SharedMap[int, int] = old.storages.copy() if old else SharedMap()
+        """The oids of the tables, by the numbers of their storages."""
+        self._by: SharedMap[int, list[Published]] = old._by.copy() if old else SharedMap()
+        self._form = form
+        self._sent: dict[int, SentTable] = {}
+        self._wanted: list[Publication] = [one for one in publications(catalog) if one.name in names]
+        if old is not None and old._wanted == self._wanted:
+            self._coverages: list[Coverage] = old._coverages
+            changed = with_partitions(catalog, catalog.relations_by_id.changed_keys(old.catalog.relations_by_id))
+        else:
+            self._coverages = [Coverage(publication) for publication in self._wanted]
+            changed = set(self.tables).union(*(coverage.candidates(catalog) for coverage in self._coverages))
+        self.changed: list[int] = sorted(changed)
+        """All other tables are defined and published as in the era before."""
+        self._look_at_changed()
+        if old is not None and old.storages == self.storages:
+            self.spans: Spans = old.spans
+        else:
+            self.spans = Spans(self.tables.values(), CATALOG, *journal.spans(catalog.database.id))
+
+    def _look_at_changed(self) -> None:
+        for oid in each(self.changed):
+            if (before := self.tables.discard(oid)) is not None:
+                del self._by[oid], self.storages[storage_number(before)]
+        for table in filter(None, map(self.catalog.table_by_id, each(self.changed))):
+            by = [one for coverage in self._coverages if (one := coverage.of(self.catalog, table))]
+            if by and (table.partitioning is None or any(one.publication.via_root for one in by)):
+                self._by[table.id], self.tables[table.id] = by, table
+                self.storages[storage_number(table)] = table.id
+
+    def changed_tables(self) -> list[Table]:
+        """Return the published tables among `changed`, the oldest first."""
+        return [self.tables[oid] for oid in self.changed if oid in self.tables]
+
+    def sent(self, oid: int) -> SentTable:
+        """Return the object that makes a published table's messages."""
+        if oid not in self._sent:
+            self._sent[oid] = SentTable(self.catalog, self.tables[oid], self._by[oid], self._form)
+        return self._sent[oid]
+
+
+async def catalog_at(store: CatalogStore, database: CatalogSnapshot, at: Timestamp) -> CatalogSnapshot:
+    """Return the catalog that a database had at a timestamp. Raises: 72000 if its versions are no longer kept.
+
+    Only the objects that have changed since are read, unless the catalog's log no longer lists them all.
+    """
+    coordinator, oid = store.coordinator, database.database.id
+    counter = await _rows_at(coordinator, [catalog_log.POSITION_KEY], at)
+    then = catalog_log.position_in(counter[0] if counter else None)
+    await store.catch_up()
+    now, defined = store.snapshot_of(oid), store.defined
+    gone = await _removals(coordinator, oid, then, defined) if 0 < then <= store.position else None
+    if now is None or gone is None:
+        found = map(codec.decode_row, each(await _rows_at(coordinator, [codec.CATALOG_PREFIX], at)))
+        described = [(KIND_OF[type(one)], place, one) for place, one in found]
+        return snapshots_of(described, database.virtual_by_version)[oid]
+    if not gone:
+        return now
+    rows = await _rows_at(coordinator, [codec.descriptor_key(one.kind, one.database_id, one.id) for one in gone], at)
+    former = [Change(KIND_OF[type(one)], place, one.id, one) for place, one in map(codec.decode_row, each(rows))]
+    return now.advanced([*gone, *former])  # the removals come first, because objects may have swapped their names
+
+
+async def _removals(coordinator: Coordinator, database: int, after: int, last: int) -> list[Change] | None:
+    """Return the removal of each object that some entries of the log have changed; None if one is no longer there."""
+    found: dict[Change, None] = {}
+    for position in range(after + 1, last + 1):
+        entry = await catalog_log.read(coordinator, position)
+        if entry is None:
+            return None
+        own = (change for change in each(entry[0].changes) if change.database_id in (0, database))
+        found.update((change._replace(descriptor=None), None) for change in own)
+    return list(found)
+
+
+async def _rows_at(coordinator: Coordinator, prefixes: list[bytes], at: Timestamp) -> list[bytes]:
+    spans = Spans((), *((prefix, prefix_end(prefix)) for prefix in prefixes))
+    return [row async for rows in rows_at(coordinator, spans, at) for _, row in rows]
