@@ -37,12 +37,11 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.functions.system.system_columns import numbered
 from shardforge.sql.session.cluster.activity import DETAILS, DOING, PROGRESSING, RECEIVING, SENDING
 from shardforge.sql.session.cluster.lock_view import LockView
-from shardforge.sql.session.cluster.statistics import Reading
+from shardforge.sql.session.cluster.statistics import Reading, all_others, counted_oids
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.resources.large_objects import LargeObjects
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.sql.virtual.few_relations import FewRelations
 from shardforge.telemetry.counters import LogTotals
 
@@ -60,7 +59,6 @@ class Introspection:
         self.session = session
         self._objects = large_objects
         self._positions: dict[int, Position] = {}
-        self._table_activity: dict[int, TableActivity] | None = None
         self._large_objects: list[LargeObject] | None = None
         self._counters = Reading(session.instance)
         self._lock_view: LockView | None = None
@@ -194,22 +192,26 @@ class Introspection:
         catalog, counters = self.session.instance.catalog.current(name), self._counters
         tables = [table.id for table in catalog.tables()]
         used = [index.id for table in catalog.tables() for index in table.indexes]
-        _, _, inserted, updated, deleted = counters.relations(*tables)
-        rows_read, sessions = counters.relations(*tables, *used)[1], counters.sessions(catalog.database.id)
+        _, _, inserted, updated, deleted = counters.relations(tables, all_others)
+        rows_read, sessions = counters.relations(tables + used, all_others)[1], counters.sessions(catalog.database.id)
         return DatabaseMetrics(*counters.transactions(name), rows_read, inserted, updated, deleted, sessions)
+
+    def _listed_oids(self) -> list[int] | None:
+        return counted_oids(self.snapshot.tables()) if isinstance(self.snapshot, FewRelations) else None
+
+    def _listed_storages(self) -> Iterable[int] | None:
+        return map(storage_number, self.snapshot.tables()) if isinstance(self.snapshot, FewRelations) else None
 
     def table_metrics(self, table: Table) -> TableMetrics:
         """The usage counters of a table, and how many rows it has."""
-        scans, rows_read, inserted, updated, deleted = self._counters.relations(table.id)
+        scans, rows_read, inserted, updated, deleted = self._counters.relations([table.id], self._listed_oids)
         live, dead = self.session.instance.sizes(self.snapshot).rows(table)
         return TableMetrics(scans, rows_read, inserted, updated, deleted, live, dead)
 
     def analysis_metrics(self, table: Table) -> AnalysisMetrics:
         """When a table was sampled, and how much it has changed since."""
-        renewer, stored = self.session.instance.renewer, self.snapshot.statistics_of(table)
-        if self._table_activity is None:
-            self._table_activity = {} if renewer is None else wait_here(renewer.activity())
-        tally = self._table_activity.get(storage_number(table), TableActivity())
+        stored = self.snapshot.statistics_of(table)
+        tally = self._counters.activity(storage_number(table), self._listed_storages)
         analyzed_us, autoanalyzed_us = (0, 0) if stored is None else (stored.analyzed_us, stored.autoanalyzed_us)
         asked, unasked = (
             time - UNIX_EPOCH_TO_2000_US if time else None
@@ -219,7 +221,7 @@ class Introspection:
 
     def index_scans(self, index: Index) -> tuple[int, int]:
         """How often an index was used, and how many rows it found."""
-        scans, rows_read, *_ = self._counters.relations(index.id)
+        scans, rows_read, *_ = self._counters.relations([index.id], self._listed_oids)
         return scans, rows_read
 
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:

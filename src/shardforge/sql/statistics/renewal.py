@@ -48,6 +48,7 @@ from shardforge.sql.statistics.reports import Reports
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion
 
 ROUND_SECONDS: Final = 0.25
 """The time between two ticks. A table that nobody has written to for so long is at rest."""
@@ -78,6 +79,7 @@ class TableActivity(NamedTuple):
 
 
 ACTIVITY: Final = Method("statistics.activity", NOTHING, dict[int, TableActivity])
+ACTIVITY_OF: Final = Method("statistics.activity_of", list[int], dict[int, TableActivity], since=ClusterVersion.V0_5)
 ANALYZING: Final = Method("statistics.analyzing", tuple[int, int], list[bytes])
 """An ANALYZE of a table begins. Gives the landmarks of its changes."""
 
@@ -130,6 +132,7 @@ class Renewer:
         """Set while the controller has nothing to do."""
         self._reports = Reports(self._changes, store.membership, clock)
         store.membership.calls.answer(ACTIVITY, self._on_activity)
+        store.membership.calls.answer(ACTIVITY_OF, self._on_activity)
         store.membership.calls.answer(ANALYZING, self._on_analyzing)
         catalog.listeners.append(self._published)
 
@@ -139,20 +142,25 @@ class Renewer:
         """How many commits this node's leaders have made."""
         return self._changes.commits
 
-    async def activity(self) -> dict[int, TableActivity]:
-        """The whole cluster's changes and samples, by the tables' numbers in keys."""
-        return await self._store.membership.calls.to_controller(ACTIVITY, None)
+    async def activity(self, numbers: list[int] | None = None) -> dict[int, TableActivity]:
+        """The whole cluster's changes and samples, by the tables' numbers in keys. None stands for all tables."""
+        calls = self._store.membership.calls
+        if numbers is None:
+            return await calls.to_controller(ACTIVITY, None)
+        return await calls.to_controller(ACTIVITY_OF, numbers)
 
     async def sample_for_analyze(self, transaction: Transaction, database_id: int, table: Table) -> Sample:
         """The sample for an ANALYZE. The table's changes count from here on, if its transaction commits."""
         changed = await self._store.membership.calls.to_controller(ANALYZING, (database_id, table.id))
         return await Sampler(transaction, table).take(partial(landmarks_of, self._store.client, table, changed))
 
-    async def _on_activity(self, _sender: int, _nothing: None) -> dict[int, TableActivity]:
+    async def _on_activity(self, _sender: int, numbers: list[int] | None) -> dict[int, TableActivity]:
         await self._reports.collect()
+        tallies = self._changes.tallies
         return {
             number: TableActivity(one.count - one.sampled, one.analyses, one.autoanalyses, one.autoanalyzed_us)
-            for number, one in self._changes.tallies.items()
+            for number in (tallies if numbers is None else numbers)
+            if (one := tallies.get(number)) is not None
         }
 
     async def _on_analyzing(self, _sender: int, place: TablePlace) -> list[bytes]:

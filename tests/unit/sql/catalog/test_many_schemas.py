@@ -60,6 +60,9 @@ QUESTIONS = [
     "SELECT pg_get_ruledef(oid), obj_description(oid) FROM pg_rewrite WHERE ev_class = 'b'::regclass",
     "SELECT indexdef FROM pg_indexes WHERE schemaname = '{s}'",
     "SELECT n_live_tup FROM pg_stat_user_tables WHERE schemaname = current_schema()",
+    "SELECT seq_scan, n_mod_since_analyze FROM pg_stat_all_tables WHERE relid = 'a'::regclass",
+    "SELECT idx_scan FROM pg_stat_user_indexes WHERE schemaname = '{s}'",
+    "SELECT pg_stat_get_numscans(oid), pg_stat_get_analyze_count(oid) FROM pg_class WHERE oid = 'a'::regclass",
     "SELECT relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = '{s}'",
     "SELECT attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace"
     " WHERE nspname = '{s}' AND relname = 'b'",
@@ -85,7 +88,6 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
         session = session_of(node)
         for numbers in (range(4), range(4, 30)):
             await add_tenants(session, numbers)
-            node.instance.usage.counts.clear()  # pg_stat's views still fetch the counters of all tables that were used
             for text in QUESTIONS:
                 counts = []
                 for number in numbers[-3:]:  # nobody has asked about these schemas yet

@@ -25,7 +25,7 @@ def _usage(place: int, *names: str) -> None:
     """Register functions that return one counter of a table or an index, by its place in `Counts.values`."""
 
     def ask(context: EvalContext, oid: int) -> int:
-        return context.session.statistics.relation(oid, context.statement_us)[place]
+        return context.session.statistics.relation(context.catalog.snapshot, oid, context.statement_us)[place]
 
     implements(*names, context=True)(ask)
 
@@ -40,7 +40,9 @@ _usage(4, "pg_stat_get_tuples_deleted")
 def _sampled(name: str, unknown: int | None) -> None:
     def ask(context: EvalContext, oid: int) -> Any:
         table = context.catalog.snapshot.table_by_id(oid)
-        return unknown if table is None else getattr(context.session.virtual_context().analysis_metrics(table), name)
+        if table is None:
+            return unknown
+        return getattr(context.session.virtual_context().only([oid], None).analysis_metrics(table), name)
 
     implements(f"pg_stat_get_{name}", context=True)(ask)
 

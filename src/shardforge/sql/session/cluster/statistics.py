@@ -5,27 +5,37 @@ A process that does not answer is left out of the sums, and misses a reset.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from shardforge.errors import QueryError
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, wait_here
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import ListedFile, SessionMetrics
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation, Relation
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.telemetry.counters import NO_LOG, LogTotals
 from shardforge.telemetry.usage import Counts, DatabaseCounts
 from shardforge.versions import ClusterVersion
 
 _SINCE: Final = ClusterVersion.V0_5
 _LOG_VIEW: Final = "wal"
+_PARTS_MAX: Final = 4
+
+V = TypeVar("V")
+_Values: TypeAlias = tuple[int, int, int, int, int]
+Others: TypeAlias = Callable[[], Iterable[int] | None]
+"""Gives the numbers that a statement will probably ask for next, which are fetched at once. None means all."""
 
 
 class Counters(NamedTuple):
     """The counters of one process that every release has."""
 
-    relations: dict[int, tuple[int, int, int, int, int]]
+    relations: dict[int, _Values]
     """They are by oid, as `Counts.values` gives them."""
     committed: dict[str, int]
     rolled_back: dict[str, int]
@@ -53,6 +63,37 @@ def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
     return [sum(column) for column in zip(zeros, *rows, strict=True)]
 
 
+class _Fetched(Generic[V]):
+    """Values by a number, of which a statement fetches only those that it wants.
+
+    A statement that keeps asking for others gets all of them, so that it does not wait for other processes in each row.
+    """
+
+    def __init__(self, fetch: Callable[[list[int] | None], Mapping[int, V]], *, in_parts: bool) -> None:
+        """`fetch` takes the wanted numbers, or None for all."""
+        self._fetch = fetch
+        self._parts_left = _PARTS_MAX if in_parts else 0
+        self._values: dict[int, V | None] = {}
+        self._has_all = False
+
+    def get(self, number: int, others: Others) -> V | None:
+        """The value of a number; None if there is none."""
+        if not self._has_all and number not in self._values:
+            wanted = others() if self._parts_left else None
+            if wanted is None:
+                self._values, self._has_all = {**self._fetch(None), **self._values}, True
+            else:
+                missing = [one for one in each([number, *wanted]) if one not in self._values]
+                found = self._fetch(missing)
+                self._values.update((one, found.get(one)) for one in each(missing))
+                self._parts_left -= 1
+        return self._values.get(number)
+
+
+def all_others() -> None:
+    """The `Others` of a statement that reads about all relations."""
+
+
 class Reading:
     """One look at the counters of all processes. Each kind is fetched when it is first needed."""
 
@@ -60,21 +101,43 @@ class Reading:
         self._instance = instance
         self._all_counters: list[Counters] = []
         self._all_totals: list[Totals] = []
+        in_parts = instance.membership is None or instance.membership.calls.are_understood(_OF_RELATIONS.method)
+        self._relations = _Fetched(self._fetch_relations, in_parts=in_parts)
+        self._activity = _Fetched(self._fetch_activity, in_parts=in_parts)
 
     def _counters(self) -> list[Counters]:
         if not self._all_counters:
             self._all_counters = wait_here(_COUNTERS.ask_all(self._instance, None))
         return self._all_counters
 
+    def _fetch_relations(self, oids: list[int] | None) -> dict[int, list[_Values]]:
+        if oids is None:
+            answers = [one.relations for one in self._counters()]
+        else:
+            answers = wait_here(_OF_RELATIONS.ask_all(self._instance, oids))
+        found: dict[int, list[_Values]] = {}
+        for answer in answers:
+            for oid, values in each(answer.items()):
+                found.setdefault(oid, []).append(values)
+        return found
+
+    def _fetch_activity(self, numbers: list[int] | None) -> dict[int, TableActivity]:
+        renewer = self._instance.renewer
+        return {} if renewer is None else wait_here(renewer.activity(numbers))
+
     def _totals(self) -> list[Totals]:
         if not self._all_totals:
             self._all_totals = wait_here(_TOTALS.ask_all(self._instance, None))
         return self._all_totals
 
-    def relations(self, *oids: int) -> list[int]:
+    def relations(self, oids: Iterable[int], others: Others) -> list[int]:
         """The sums for these tables or indexes, in the order of `Counts.values`."""
-        found = [one.relations[oid] for one in self._counters() for oid in oids if oid in one.relations]
+        found = [values for oid in oids for values in self._relations.get(oid, others) or ()]
         return _sums(found, Counts().values())
+
+    def activity(self, number: int, others: Others) -> TableActivity:
+        """The changes and samples of the table with a number in keys."""
+        return self._activity.get(number, others) or TableActivity()
 
     def transactions(self, database: str) -> tuple[int, int]:
         """How many were committed, and how many rolled back."""
@@ -104,6 +167,19 @@ class Reading:
         return sum(one.subscription_errors.get(subscription, 0) for one in self._totals())
 
 
+def counted_oids(relations: Iterable[Relation]) -> list[int]:
+    """The oids of the tables among some relations, and those of their indexes."""
+    tables = [found for found in relations if isinstance(found, Table)]
+    return [oid for table in each(tables) for oid in (table.id, *(index.id for index in table.indexes))]
+
+
+def _in_schema_of(catalog: CatalogSnapshot, oid: int) -> list[int]:
+    found = catalog.relation_by_id(oid)
+    if not isinstance(found, (Table, IndexRelation)):
+        return []
+    return counted_oids(catalog.relations_of_schema(found.schema_id))
+
+
 class Statistics:
     """The cluster's counters and files, as the functions of one session read and reset them."""
 
@@ -111,11 +187,11 @@ class Statistics:
         self._instance = instance
         self._kept: tuple[int, Reading] | None = None
 
-    def relation(self, oid: int, statement_us: int) -> list[int]:
-        """The sums for a table or an index. A statement asks the processes once, for however many it wants."""
+    def relation(self, catalog: CatalogSnapshot, oid: int, statement_us: int) -> list[int]:
+        """The sums for a table or an index. A statement asks the processes once for all of a schema."""
         if self._kept is None or self._kept[0] != statement_us:
             self._kept = statement_us, Reading(self._instance)
-        return self._kept[1].relations(oid)
+        return self._kept[1].relations([oid], partial(_in_schema_of, catalog, oid))
 
     def forget(self) -> None:
         """Have `relation` ask again."""
@@ -152,6 +228,11 @@ async def _counters(instance: Instance, _: None) -> Counters:
     return Counters(
         relations, {name: one.committed for name, one in named}, {name: one.rolled_back for name, one in named}
     )
+
+
+async def _of_relations(instance: Instance, oids: list[int]) -> dict[int, _Values]:
+    known = instance.usage.counts
+    return {oid: known[oid].values() for oid in each(oids) if oid in known}
 
 
 def _metrics(counts: DatabaseCounts, open_us: int) -> SessionMetrics:
@@ -202,8 +283,9 @@ async def _spill_files(instance: Instance, _: None) -> list[ListedFile]:
 
 
 _COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
+_OF_RELATIONS: Final = Question("relation_counters", list[int], dict[int, _Values], _of_relations, since=_SINCE)
 _TOTALS: Final = Question("totals", NOTHING, Totals, _totals, since=_SINCE)
 _RESET: Final = Question("reset_counters", Reset, bool, _reset, since=_SINCE)
 _LOG_FILES: Final = Question("log_files", NOTHING, list[ListedFile], _log_files, since=_SINCE)
 _SPILL_FILES: Final = Question("spill_files", NOTHING, list[ListedFile], _spill_files, since=_SINCE)
-QUESTIONS: Final = (_COUNTERS, _TOTALS, _RESET, _LOG_FILES, _SPILL_FILES)
+QUESTIONS: Final = (_COUNTERS, _OF_RELATIONS, _TOTALS, _RESET, _LOG_FILES, _SPILL_FILES)
