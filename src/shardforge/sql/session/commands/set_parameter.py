@@ -91,7 +91,6 @@ def _assign(session: TransactionControl, node: Node) -> Outcome:
             settings.set(f"default_{mode}", value)
     else:
         raise unsupported(f"SET {name}")
-    session.adopt_transaction_defaults()
     return Outcome("RESET" if kind.startswith("VAR_RESET") else "SET")
 
 
