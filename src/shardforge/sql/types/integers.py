@@ -253,8 +253,14 @@ def _vector_codec(oid: int, element: int, layout: str, parse: Callable[[str], in
         values = frozen(map(parse, words(text)))
         return Array(values, (len(values),), (0,))
 
+    def checked(value: Any) -> Any:
+        """Raises: 42804 for several dimensions, which array_agg gives a vector."""
+        if isinstance(value, Array) and len(value.dims) > 1:
+            raise QueryError(f"array is not a valid {'oid' if element == oids.OID else 'int2'}vector", "42804")
+        return value
+
     def write(value: Any) -> str:
-        return sliced.enclosed("", frozen(map(str, value)), " ", "")
+        return sliced.enclosed("", frozen(map(str, checked(value))), " ", "")
 
     def receive(data: bytes) -> Array:
         if len(data) < 20:
@@ -265,7 +271,7 @@ def _vector_codec(oid: int, element: int, layout: str, parse: Callable[[str], in
         return Array(values, (count,), (lower,))
 
     def send(value: Any) -> bytes:
-        parts = [struct.pack("!iiIii", 1, 0, element, len(value), 0)]
+        parts = [struct.pack("!iiIii", 1, 0, element, len(checked(value)), 0)]
         parts += (struct.pack("!i", width) + send_one(item) for item in value)
         return b"".join(parts)
 

@@ -19,7 +19,7 @@ from shardforge.sql.types.registry import is_row_type
 
 @lru_cache(maxsize=512)
 def _has(oid: int, operator: str) -> bool:
-    if oid == oids.RECORD or is_row_type(oid):
+    if oid in (oids.RECORD, oids.HSTORE) or is_row_type(oid):  # the btree class of hstore has #<# in place of <
         return True
     if element_of(oid):
         return _has(element_of(oid), operator)

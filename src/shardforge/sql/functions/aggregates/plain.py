@@ -350,7 +350,7 @@ def _collected(arg_types: tuple[int, ...], result_type: int) -> AggregateImpleme
 @implements_aggregate("array_agg")
 def _array_agg(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
     del result_type
-    final = _stacked if is_array(arg_types[0]) else _array_of
+    final = _stacked if is_array(arg_types[0]) or arg_types[0] in (oids.INT2VECTOR, oids.OIDVECTOR) else _array_of
     return AggregateImplementation(_nothing, _append, final, strict=False)
 
 
