@@ -6,11 +6,7 @@ from collections.abc import Mapping
 from itertools import count
 
 from shardforge.sql.catalog.descriptors import (
-    CompositeType,
-    Domain,
-    Enum,
     Extension,
-    RangeType,
     Routine,
     Schema,
     Sequence,
@@ -18,8 +14,8 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.object_names import WORDS
 from shardforge.sql.catalog.routines import signature
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
 from shardforge.sql.stored.chosen_names import NAME_MAX
@@ -28,14 +24,11 @@ InSchema = Table | View | Sequence | UserType | Extension | Routine | NamedObjec
 Object = InSchema | Schema
 
 _WORDS: Mapping[type, str] = {
-    **WORDS,
-    **dict.fromkeys((Enum, Domain, RangeType, CompositeType), "type"),
+    **KIND_OF,
     Table: "table",
     View: "view",
     Sequence: "sequence",
-    Extension: "extension",
     Routine: "function",
-    Schema: "schema",
 }
 
 

@@ -25,9 +25,9 @@ from shardforge.sql.catalog.collations import (
     reference,
 )
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import (
     Collation,
-    ExtendedStatistics,
     Kind,
     NamedObject,
     NamedObjects,
@@ -46,15 +46,6 @@ from shardforge.sql.types.textsearch_names import (
     mappings_of,
 )
 
-WORDS: Final[dict[type, str]] = {
-    SearchConfiguration: "text search configuration",
-    SearchDictionary: "text search dictionary",
-    Collation: "collation",
-    ExtendedStatistics: "statistics object",
-    Publication: "publication",
-    Subscription: "subscription",
-}
-"""The word for each kind of object in messages."""
 _CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(regconfig|regdictionary|regcollation)\b")
 _COLLATION: Final = re.compile(r'pg_catalog\."(\d+):[dn]:(?:[^"]|"")*"')
 """Matches a collation's reference in stored text."""
@@ -127,7 +118,7 @@ def object_named(catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str
     found = find_object(catalog, kind, schema, names[-1], search_path)
     if found is None:
         encoding = ' for encoding "UTF8"' if kind is Collation else ""
-        raise QueryError(f'{WORDS[kind]} "{".".join(names)}"{encoding} does not exist', "42704")
+        raise QueryError(f'{KIND_OF[kind]} "{".".join(names)}"{encoding} does not exist', "42704")
     return found
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
 from msgspec.structs import replace
 
@@ -33,7 +33,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
-from shardforge.sql.catalog.object_names import WORDS, dictionaries_of
+from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import StoredRelation
 
 Node = dict[str, Any]
-_NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in WORDS)
+_NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in get_args(NamedObject))
 Object = TypeVar("Object", bound=Table | View | Sequence)
 Lockable = TypeVar("Lockable", bound=UserType | Extension | NamedObject)
 Revised = TypeVar("Revised", bound=Table | View | Sequence | UserType | Routine | NamedObject)
@@ -430,7 +430,7 @@ class Ddl:
         await self.acquire(self.change(known), mode, known.name)
         found: Any = self._type_or_object(known.id) or self.catalog.extensions.get(known.id)
         if found is None:
-            word = WORDS.get(type(known), type(known).__name__.lower())
+            word = KIND_OF[type(known)] if isinstance(known, NamedObject) else type(known).__name__.lower()
             raise OutdatedError(f'{word} "{known.name}" does not exist', "42704")
         now: Lockable = found
         return now
@@ -515,7 +515,7 @@ def already_exists(descriptor: Descriptor | StoredRelation) -> QueryError:
     if isinstance(descriptor, (Table, View, Sequence)):
         return QueryError(f'relation "{descriptor.name}" already exists', "42P07")
     if isinstance(descriptor, NamedObject):
-        return QueryError(f'{WORDS[type(descriptor)]} "{descriptor.name}" already exists', "42710")
+        return QueryError(f'{KIND_OF[type(descriptor)]} "{descriptor.name}" already exists', "42710")
     kind, sqlstate = {
         "Enum": ("type", "42710"),
         "Domain": ("type", "42710"),

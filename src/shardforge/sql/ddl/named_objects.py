@@ -10,6 +10,7 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Schema
+from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
@@ -18,7 +19,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchConfiguration,
     SearchDictionary,
 )
-from shardforge.sql.catalog.object_names import WORDS, object_named
+from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
@@ -54,14 +55,14 @@ async def altered_object(ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Ki
     """The object that an ALTER or COMMENT names, locked. Raises: 42704, 0A000 for one that nobody made."""
     found = object_named(ddl.catalog, kind, names, ddl.search_path)
     if found.id < FIRST_USER_OID:
-        raise unsupported(f"changing a {WORDS[kind]} that the database system or an extension brings")
+        raise unsupported(f"changing a {KIND_OF[kind]} that the database system or an extension brings")
     return await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
 
 
 def _ensure_free(ddl: Ddl, found: NamedObject, schema: Schema | None, name: str) -> None:
     if ddl.catalog.objects.named(type(found), 0 if schema is None else schema.id, name) is not None:
         place = "" if schema is None else f' in schema "{schema.name}"'
-        raise QueryError(f'{WORDS[type(found)]} "{name}" already exists{place}', "42710")
+        raise QueryError(f'{KIND_OF[type(found)]} "{name}" already exists{place}', "42710")
 
 
 async def rename_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], name: str) -> None:
@@ -89,7 +90,7 @@ async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], ow
     role, what = ddl.catalog.role_by_id(owner), _for_superusers(found)
     # As in PostgreSQL, only a superuser may hand a whole database's or schema's changes to an ordinary role.
     if what and not (role and role.superuser) and (ddl.ctx.access is not None or isinstance(found, Subscription)):
-        message = f'permission denied to change owner of {WORDS[kind]} "{found.name}"'
+        message = f'permission denied to change owner of {KIND_OF[kind]} "{found.name}"'
         raise QueryError(message, "42501", hint=f"The owner of a {what} must be a superuser.")
     await ddl.revise(found, owner=owner)
 
@@ -118,7 +119,7 @@ def dropped_object(ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_
         return None
     if found.id >= FIRST_USER_OID:
         return found
-    what = f"{WORDS[kind]} {quote_identifier(found.name)}"
+    what = f"{KIND_OF[kind]} {quote_identifier(found.name)}"
     owner = ddl.catalog.extensions.owner_of(found.id)
     if owner is None:
         raise QueryError(f"cannot drop {what} because it is required by the database system", "2BP01")

@@ -12,7 +12,8 @@ from typing import Final, Protocol
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import CompositeType, Sequence, Table, View
-from shardforge.sql.catalog.object_names import WORDS, object_by_id, object_name
+from shardforge.sql.catalog.kinds import KIND_OF
+from shardforge.sql.catalog.object_names import object_by_id, object_name
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -187,7 +188,7 @@ def _language(catalog: ObjectNames, oid: int) -> str | None:
 def _object(catalog: ObjectNames, oid: int) -> str | None:
     found = object_by_id(catalog.snapshot, oid)
     return (
-        None if found is None else f"{WORDS[type(found)]} {object_name(catalog.snapshot, found, catalog.search_path)}"
+        None if found is None else f"{KIND_OF[type(found)]} {object_name(catalog.snapshot, found, catalog.search_path)}"
     )
 
 
