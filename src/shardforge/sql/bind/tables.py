@@ -35,7 +35,7 @@ from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import domain_default
+from shardforge.sql.catalog.typenames import STORED_ROW, domain_default, has_whole_row
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.types import oids
 
@@ -125,7 +125,7 @@ def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnI
 def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, ColumnId], clause: str) -> Expression:
     """Stored text over the columns of a row."""
     scope = Scope(shared)
-    scope.namespace.append((open_row if clause == "check" else open_stored)(scope, table, table.name, ids))
+    scope.namespace.append((open_row if clause == "check" else open_stored)(scope, table, _alias_in(text, table), ids))
     shared.silent += 1
     try:
         with shared.env.needs.none():
@@ -133,6 +133,11 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
             return resolve_unknown(scope, bound, None)
     finally:
         shared.silent -= 1
+
+
+def _alias_in(expression: str | Node, table: Table) -> str:
+    """The name by which an expression knows its table."""
+    return STORED_ROW if isinstance(expression, str) and has_whole_row(expression) else table.name
 
 
 def bind_stored_condition(
@@ -313,7 +318,7 @@ def bind_table_expression(
     shared = Shared(env)
     ids = {column.id: ColumnId(column.id) for column in table.columns}
     scope = Scope(shared)
-    scope.namespace.append(open_row(scope, table, table.name, ids))
+    scope.namespace.append(open_row(scope, table, _alias_in(expression, table), ids))
     stored = isinstance(expression, str)
     shared.silent += stored
     node = parse_expression(expression) if isinstance(expression, str) else expression

@@ -46,6 +46,9 @@ from shardforge.sql.types.registry import (
 
 STORED_DOMAIN: Final = "pg_catalog.domain_"
 """Stored text spells a domain as this prefix, its oid, and the oid of its base type."""
+STORED_ROW: Final = "pg_row"
+"""A stored CHECK has this name for its table, as in `pg_row.*`. So the text fits a renamed table and a partition."""
+_WHOLE_ROW: Final = re.compile(rf"""E'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|\b({STORED_ROW})\.\*""", re.DOTALL)
 STORED_FIELD: Final = re.compile(r"pg_catalog\.field_(\d+)_(\d+)_(\d+)_(-?\d+)")
 """Matches a quoted field name in stored text: the composite type, and the field's place, type and modifier."""
 _FIELD: Final = re.compile(f'"{STORED_FIELD.pattern}"')
@@ -211,6 +214,18 @@ def texts_of(relation: Table | View) -> set[str]:
         texts |= {index.predicate for index in relation.indexes} | {check.expression for check in relation.checks}
         texts |= {part.expression for part in relation.partitioning.columns} if relation.partitioning else set()
     return {text for text in texts if text}
+
+
+def has_whole_row(text: str) -> bool:
+    """Whether stored text refers to the whole row of its table."""
+    return STORED_ROW in text and any(_WHOLE_ROW.findall(text))
+
+
+def visible_row(text: str, table: Table) -> str:
+    """Stored text with the table's name in the references to its whole row."""
+    if STORED_ROW not in text:
+        return text
+    return _WHOLE_ROW.sub(lambda found: f"{quote_identifier(table.name)}.*" if found[1] else found[0], text)
 
 
 def expressions_of(descriptor: Descriptor) -> set[str]:

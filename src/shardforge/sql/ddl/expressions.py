@@ -26,7 +26,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
 from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
-from shardforge.sql.stored.expressions import columns_of
+from shardforge.sql.stored.expressions import columns_of, named_columns
 from shardforge.sql.stored.ruleutils import cast_argument, expression_text, is_cast
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
@@ -60,7 +60,8 @@ def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
 def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None = None) -> str:
     """Stored text over `old`'s columns as text over `new`'s names. `change` replaces nodes, as for `walk.rewrite`."""
     bound = bind_table_expression(text, old, environment(ddl, keep_conversions=True), as_text=True)
-    return expression_text(bound if change is None else walk.rewrite(bound, change), column_names(new))
+    changed = bound if change is None else walk.rewrite(bound, change)
+    return expression_text(changed, column_names(new), whole_rows=True)
 
 
 def _bind_node(ddl: Ddl, table: Table, node: Node | str, clause: str) -> tree.Expression:
@@ -68,9 +69,9 @@ def _bind_node(ddl: Ddl, table: Table, node: Node | str, clause: str) -> tree.Ex
 
 
 def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, set[int]]:
-    """(text, column ids used) of a CHECK. Raises: 42804 when it is not boolean."""
+    """(text, ids of the named columns) of a CHECK. Raises: 42804 when it is not boolean."""
     expression = rule(ddl, table, node)
-    return expression_text(expression, column_names(table)), columns_of(expression)
+    return expression_text(expression, column_names(table), whole_rows=True), named_columns(expression)
 
 
 def rule(ddl: Ddl, table: Table, node: Node | str) -> tree.Expression:

@@ -24,8 +24,8 @@ from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
-from shardforge.sql.catalog.typenames import hidden_schema
-from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.catalog.typenames import hidden_schema, visible_row
+from shardforge.sql.stored.expressions import bind_stored, named_columns
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.printer import pretty_text
 from shardforge.sql.stored.shown import Reader
@@ -36,7 +36,7 @@ _ACTIONS: Final = {"r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET D
 
 @lru_cache(maxsize=1024)
 def _columns_used(text: str, columns: tuple[tuple[int, str, int, int], ...], table: _Same) -> frozenset[int]:
-    return frozenset(columns_of(bind_stored(table.table, text)))
+    return frozenset(named_columns(bind_stored(table.table, text)))
 
 
 class _Same:
@@ -57,7 +57,7 @@ def _shape(table: Table) -> tuple[tuple[int, str, int, int], ...]:
 
 
 def columns_in(table: Table, text: str) -> frozenset[int]:
-    """The ids of the columns that a stored expression uses."""
+    """The ids of the columns that a stored expression names."""
     return _columns_used(text, _shape(table), _Same(table))
 
 
@@ -102,6 +102,7 @@ class Definitions:
 
     def expression(self, table: Table, text: str, *, pretty: bool = False) -> str:
         """A stored expression over the table's columns."""
+        text = visible_row(text, table)
         return pretty_text(self._reader, table, text) if pretty else self._reader.visible(text)
 
     def collation(self, kept: str) -> str:

@@ -35,3 +35,12 @@ def is_volatile(expression: tree.Expression) -> bool:
 def columns_of(expression: tree.Expression) -> set[int]:
     """The ids of the columns that an expression uses."""
     return {int(part.column) for part in walk.nodes(expression) if isinstance(part, tree.ColumnRef)}
+
+
+def named_columns(expression: tree.Expression) -> set[int]:
+    """The ids of the columns that an expression names. A whole row names none, because it outlives each of them."""
+    return columns_of(walk.rewrite(expression, _emptied))
+
+
+def _emptied(part: tree.Expression) -> tree.Expression | None:
+    return tree.RowExpr((), (), part.type) if isinstance(part, tree.RowExpr) and part.whole else None

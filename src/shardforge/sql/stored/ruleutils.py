@@ -17,7 +17,7 @@ from typing import Any, Final
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.expressions.range_calls import is_constructor
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.collations import own_oid
@@ -25,19 +25,23 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
-from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, stored_cast, stored_field
+from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, STORED_ROW, stored_cast, stored_field
 from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
 from shardforge.sql.types.xml import sql_name
 
-UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, ANY = 705, 16, 23, 1700, 2205, 2276
+UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, RECORD, ANY = 705, 16, 23, 1700, 2205, 2249, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
 STANDALONE: Final = (", STANDALONE YES", ", STANDALONE NO", ", STANDALONE NO VALUE", "")
 """The ends of XMLROOT, by the number that the grammar gives each."""
 _BEFORE_CASE: Final = re.compile(" *\0")
 """Matches the mark before a CASE, where PostgreSQL begins a line."""
+_READS_NAMES: Final = re.compile(
+    r"hstore|(row_|array_)?to_jsonb?|jsonb?_build_(array|object)|(jsonb?_)?populate_record"
+)
+"""Matches the functions whose results depend on the names of a row's fields."""
 
 
 def format_type(oid: int, typmod: int = -1) -> str:
@@ -95,9 +99,16 @@ def cast_argument(expression: tree.Expression) -> tree.Expression:
     return expression.arg
 
 
-def expression_text(expression: tree.Expression, columns: Mapping[int, str] | Mapping[int, tuple[str, str]]) -> str:
-    """The expression as SQL; `columns` maps column ids to names, or to (row, name). Raises: 0A000 for a subquery."""
-    return _BEFORE_CASE.sub("\n", _Printer(columns).show(expression))
+def expression_text(
+    expression: tree.Expression, columns: Mapping[int, str] | Mapping[int, tuple[str, str]], *, whole_rows: bool = False
+) -> str:
+    """The expression as SQL; `columns` maps column ids to names, or to (row, name).
+
+    With `whole_rows`, a whole row follows the columns of its table. Otherwise it is a ROW of today's columns, because
+    what an index has stored must not change with them.
+    Raises: 0A000 for a subquery, and for a row that would lose names which the expression reads.
+    """
+    return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
 
 
 def visible_names(text: str, name_of: Callable[[int], str | None]) -> str:
@@ -111,8 +122,9 @@ def visible_names(text: str, name_of: Callable[[int], str | None]) -> str:
 
 
 class _Printer:
-    def __init__(self, columns: Mapping[int, str] | Mapping[int, tuple[str, str]]) -> None:
+    def __init__(self, columns: Mapping[int, str] | Mapping[int, tuple[str, str]], whole_rows: bool) -> None:
         self._columns = columns
+        self._whole_rows = whole_rows
         self._depth = 0
         """The number of CASE expressions around the current one."""
 
@@ -156,7 +168,7 @@ class _Printer:
                 text = f"ARRAY[{self._list(e.elements)}]"
                 return text if e.elements else f"{text}::{format_type(e.type, -1)}"
             case tree.RowExpr():
-                return f"ROW({self._list(e.args)})" + (f"::{format_type(e.type)}" if e.type in COMPOSITE_OIDS else "")
+                return self._row(e)
             case tree.FieldSelect():
                 return self._field(e)
             case tree.Subscript():
@@ -170,7 +182,7 @@ class _Printer:
                 collation = quote_qualified("pg_catalog" if own_oid(name) else None, name)
                 return f"({self.show(e.arg)} COLLATE {collation})"
             case tree.RowCompare():
-                return f"(ROW({self._list(e.left)}) {e.op} ROW({self._list(e.right)}))"
+                return f"({self._fields(e.left)} {e.op} {self._fields(e.right)})"
             case _:
                 return self._of_documents(e)
 
@@ -179,6 +191,7 @@ class _Printer:
             case tree.XmlValue():
                 return self._xml(e)
             case _ if isinstance(e, JsonExpression):
+                self._require_names(e)
                 return JsonSyntax(self.show, _type_or_domain).text(e)
             case _:
                 raise unsupported("this kind of expression in a stored definition")
@@ -186,9 +199,31 @@ class _Printer:
     def _list(self, items: tuple[tree.Expression, ...]) -> str:
         return ", ".join(self.show(item) for item in items)
 
+    def _stays_whole(self, e: tree.Expression) -> bool:
+        return self._whole_rows and isinstance(e, tree.RowExpr) and e.whole
+
+    def _row(self, e: tree.RowExpr) -> str:
+        if self._stays_whole(e):
+            return f"{STORED_ROW}.*"
+        return self._fields(e.args) + (f"::{format_type(e.type)}" if e.type in COMPOSITE_OIDS else "")
+
+    def _fields(self, items: tuple[tree.Expression, ...]) -> str:
+        """A ROW. A bare `t.*` would stand for its columns there."""
+        texts = (f"COALESCE({self.show(item)})" if self._stays_whole(item) else self.show(item) for item in items)
+        return f"ROW({', '.join(texts)})"
+
+    def _require_names(self, reader: tree.Expression) -> None:
+        """Raises: 0A000 if an expression that reads the names of fields has a row whose text would lose them."""
+        for part in walk.nodes(reader):
+            is_named = isinstance(part, tree.RowExpr) and (part.whole or part.type != RECORD)
+            if is_named and part.type not in COMPOSITE_OIDS and not self._stays_whole(part):
+                raise unsupported("reading the field names of a table's row in this kind of definition")
+
     def _call(self, e: tree.Call) -> str:
         if is_cast(e):
             return self._cast(e)
+        if e.proc < FIRST_USER_OID and _READS_NAMES.fullmatch(e.name):
+            self._require_names(e)
         operator = _operator_of(e.proc)
         if operator is not None and len(e.args) == 2:
             left, right = self.show(e.args[0]), self.show(e.args[1])
@@ -226,6 +261,8 @@ class _Printer:
 
     def _cast(self, e: tree.Expression) -> str:
         arg = cast_argument(e)
+        if e.type == RECORD and self._stays_whole(arg):  # every row is a record
+            return self.show(arg)
         typmod = e.typmod
         if isinstance(e, tree.LengthCoercion) and is_cast(arg) and arg.type == e.type:
             arg = cast_argument(arg)  # the cast and its length are one cast in SQL

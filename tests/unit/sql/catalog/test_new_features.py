@@ -59,6 +59,7 @@ NEW = {
         'ALTER TYPE entry ADD ATTRIBUTE word text COLLATE "de-x-icu"',
     ],
     "a CONNECTION LIMIT": ["CREATE DATABASE shop", "ALTER DATABASE shop CONNECTION LIMIT 5"],
+    "a whole row in a CHECK": ["CREATE TABLE t (a int)", "ALTER TABLE t ADD CHECK (t.* IS NOT NULL)"],
 }
 """Each feature with a script whose last statement needs it."""
 

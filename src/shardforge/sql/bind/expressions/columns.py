@@ -363,6 +363,7 @@ def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None)
         tuple(scope.use(column, home, location) for column in columns),
         tuple(field[0] for field in own) if own and len(own) == len(columns) else tuple(c.name for c in columns),
         visible.row_type or item.row_type or oids.RECORD,
+        whole=True,
     )
     if not item.nullable:
         return scope.if_present(visible, home, row)

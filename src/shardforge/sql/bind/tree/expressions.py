@@ -369,6 +369,8 @@ class RowExpr:
     names: tuple[str, ...]
     type: int = 2249
     typmod: int = -1
+    whole: bool = False
+    """Whether it stands for all columns of a FROM item, as `t.*` does."""
 
 
 @tree_node

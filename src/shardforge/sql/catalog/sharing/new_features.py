@@ -15,7 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import CompositeType, Database, Domain, Routine, Table, View
 from shardforge.sql.catalog.snapshot import Descriptor
-from shardforge.sql.catalog.typenames import expressions_of
+from shardforge.sql.catalog.typenames import expressions_of, has_whole_row
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import is_deterministic
 from shardforge.sql.types.registry import format_type
@@ -63,6 +63,7 @@ def _features(descriptor: Descriptor) -> Iterator[str]:
         yield "a comment on an operator"
     if isinstance(descriptor, Table):
         yield from _of_keys(descriptor)
+        yield from ("a whole row in a CHECK" for check in descriptor.checks if has_whole_row(check.expression))
     if isinstance(descriptor, Table | Domain):
         calls = (name for text in expressions_of(descriptor) for name in _XML_CALL.findall(text) if name)
         yield from ("XPath or XMLROOT in an expression" for _ in calls)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.bind.tree import ColumnRef
+from shardforge.sql.bind.tree import ColumnRef, RowExpr
 from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
 from shardforge.sql.catalog.privileges import Need
@@ -103,7 +103,8 @@ def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str
     now = {column.id: column.name for column in (names or table).columns}
     renamed = {column.name: now[column.id] for column in table.columns if not column.dropped}
     text = deparse_expression(_as_written(node, {"old", "new"} - renamed.keys(), renamed))
-    if ".*" in text:  # a row stays whole, whatever columns the table gets
+    has_row = any(isinstance(part, RowExpr) and part.whole for part in nodes(bound))
+    if has_row or ".*" in text:  # a row stays whole, whatever columns the table gets
         return f"({text})"
     return expression_text(bound, shown)
 

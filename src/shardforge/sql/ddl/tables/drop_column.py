@@ -18,7 +18,7 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.ddl.views.query import DependentViews
-from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.stored.expressions import bind_stored, columns_of, named_columns
 
 
 def index_uses(ddl: Ddl, table: Table, index: Index, column_id: int) -> bool:
@@ -42,7 +42,7 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
             else:
                 table = await remove_index(ddl, table, index)
     for check in table.checks:
-        used = columns_of(bind_stored(table, check.expression))
+        used = named_columns(bind_stored(table, check.expression))
         if column.id in used:
             table = replace(without_check(table, check), version=table.version + 1)
             await ddl.put(table)

@@ -1,0 +1,29 @@
+"""A stored whole row keeps the names of its fields, or is refused. The recorded answers have the other cases."""
+
+from __future__ import annotations
+
+from tests.inprocess import failure, run, run_script, running_node, session_of
+
+
+async def test_a_definition_that_would_lose_the_names_of_a_row_is_refused() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run_script(session, "CREATE EXTENSION hstore; CREATE TABLE t (id int, v int)")
+        for text in (
+            "CREATE UNIQUE INDEX ON t (v) WHERE hstore(t.*)->'id' <> '30'",
+            "CREATE INDEX ON t ((hstore(t)->'id'))",
+            "CREATE TABLE u (a int CHECK (to_json(ROW(a, 1)::t)->>'id' <> '30'))",
+        ):
+            assert (await failure(session, text)).sqlstate == "0A000"
+
+
+async def test_a_partition_checks_its_own_whole_row() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int, CHECK (to_json(t.*)->>'id' <> '30')) PARTITION BY LIST (id)")
+        await run(session, "CREATE TABLE part PARTITION OF t DEFAULT")
+        assert (await failure(session, "INSERT INTO t VALUES (30)")).sqlstate == "23514"
+        [(text,)] = await run(
+            session, "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'part'::regclass"
+        )
+        assert "to_json(part.*)" in text
