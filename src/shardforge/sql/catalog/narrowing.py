@@ -38,11 +38,15 @@ def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     return own if table is None else (*own, *table.referenced_by)
 
 
-def _of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    found = snapshot.row_type(oid) if oid >= FIRST_USER_OID else None
-    if found is not None:
-        return (found.id,)
-    return () if oid < FIRST_USER_OID else None  # the array over one
+def _of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
+    """The relation with this row type, or with this array over it."""
+    found = snapshot.parts.row_types.get(oid) if oid >= FIRST_USER_OID else None
+    return () if found is None else (found.id,)
+
+
+def _of_domain(_snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
+    """The constraints of relations have 0 for their domain."""
+    return () if oid else None
 
 
 def _with_rows_of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
@@ -68,7 +72,12 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_attrdef": {"adrelid": _own},
     "pg_catalog.pg_attribute": {"attrelid": _own},
     "pg_catalog.pg_class": {"oid": _own, "relname": _named, "reltype": _with_rows_of_type},
-    "pg_catalog.pg_constraint": {"conrelid": _own, "confrelid": _referring, "conindid": _referring},
+    "pg_catalog.pg_constraint": {
+        "conrelid": _own,
+        "confrelid": _referring,
+        "conindid": _referring,
+        "contypid": _of_domain,
+    },
     "pg_catalog.pg_description": {"objoid": _commented},
     "pg_catalog.pg_index": {"indrelid": _own, "indexrelid": _own},
     "pg_catalog.pg_indexes": {"tablename": _named, "indexname": _named},
@@ -141,7 +150,6 @@ KEYS: Final = frozenset(
     {
         "conname",
         "constraint_name",
-        "contypid",
         "inhparent",
         "objid",
         "oid",

@@ -481,10 +481,6 @@ class CatalogSnapshot:
         found = self.user_types.get(oid)
         return found if isinstance(found, Domain) else None
 
-    def enums(self) -> Iterator[Enum]:
-        """Every enum type."""
-        return self.user_types.enums()
-
     def enum_by_id(self, oid: int) -> Enum | None:
         """The enum with an oid, or the one whose array has it."""
         found = self.user_types.get(oid)

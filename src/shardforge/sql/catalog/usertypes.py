@@ -127,10 +127,6 @@ class UserTypes:
         known = self._committed.get(enum.id)
         return not isinstance(known, Enum) or any(label.id == other.id for other in known.labels)
 
-    def enums(self) -> Iterator[Enum]:
-        """Every enum type."""
-        return (known for known in self if isinstance(known, Enum))
-
     def domains(self) -> Iterator[Domain]:
         """Every domain."""
         return (known for known in self if isinstance(known, Domain))

@@ -20,6 +20,7 @@ _MODULES = (
     "activity",
     "built_in",
     "column_statistics",
+    "comments",
     "constraints",
     "databases",
     "dependencies",

@@ -20,15 +20,16 @@ from shardforge.sql.catalog.narrowing import schemas_with
 from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
 from shardforge.sql.pgdata.releases import versions_in
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.virtual.kept_rows import Section, find_rows, printed
+from shardforge.sql.virtual.kept_rows import Divided, Section, find_rows, listed, printed
 
 INTERRUPTIBLE = False  # all sessions share its state
 
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
+MakeOfOne = Callable[[VirtualContext, Any], Iterable[Record]]
 
 _MAKERS: Final[dict[tuple[str, str], Make]] = {}
-_SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, bool]]]] = {}
+_SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, Divided | None]]]] = {}
 
 EMPTY: Final = frozenset(
     {
@@ -89,10 +90,24 @@ def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = F
     """
 
     def register(make: Make) -> Make:
-        _SECTIONS.setdefault((schema, name), []).append((make, by_relation))
+        _SECTIONS.setdefault((schema, name), []).append((make, Divided.BY_RELATION if by_relation else None))
         return make
 
     return register
+
+
+def kept_rows_of_each(name: str, divided: Divided, schema: str = "pg_catalog") -> Callable[[MakeOfOne], MakeOfOne]:
+    """As `kept_rows_of`, for a function that makes the rows of one type, routine, named object or schema."""
+
+    def register(make: MakeOfOne) -> MakeOfOne:
+        _SECTIONS.setdefault((schema, name), []).append((partial(_of_each, make, divided), divided))
+        return make
+
+    return register
+
+
+def _of_each(make: MakeOfOne, divided: Divided, ctx: VirtualContext) -> Iterator[Record]:
+    return (record for one in listed(ctx, divided) for record in make(ctx, one))
 
 
 def reader_of(ctx: VirtualContext) -> Reader:
@@ -161,7 +176,7 @@ def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
         if make is not None:
             rows = _generator(make, columns)
         else:
-            sections = [Section(_generator(one, columns), by_relation) for one, by_relation in _SECTIONS[schema, name]]
+            sections = [Section(_generator(one, columns), divided) for one, divided in _SECTIONS[schema, name]]
             rows, find = partial(_fresh_rows, sections), partial(find_rows, sections)
         found[schema, name] = VirtualTable(int(oid), schema, name, columns, rows, kind, int(type_oid), find)
     return found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table
+from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Index, Table, UserType
 from shardforge.sql.catalog.inheritance import OWN, Descent
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
@@ -13,7 +13,8 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each
+from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.relations import visible_indexes
 
 EQUAL: Final = 3
@@ -69,10 +70,10 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
                 )
 
 
-@kept_rows_of("pg_constraint")
-def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
-    """The checks of domains."""
-    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
+@kept_rows_of_each("pg_constraint", Divided.BY_TYPE)
+def domain_constraints(ctx: VirtualContext, domain: UserType) -> Iterator[Record]:
+    """The checks of a domain."""
+    if isinstance(domain, Domain):
         for check in domain.checks:
             yield _constraint(
                 domain.schema_id,
@@ -83,6 +84,12 @@ def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
                 contypid=domain.id,
                 conbin=check.expression,
             )
+
+
+@kept_rows_of("pg_constraint")
+def information_domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
+    """The checks of the domains of information_schema."""
+    return (record for domain in INFORMATION_DOMAINS for record in domain_constraints(ctx, domain))
 
 
 def _key(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:

@@ -7,14 +7,25 @@ from typing import Any
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import own_oid
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Extension, Routine, Sequence, Table, View
+from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
+    CompositeType,
+    Domain,
+    Extension,
+    Routine,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
 from shardforge.sql.catalog.grants import AccessList
-from shardforge.sql.catalog.named_objects import ExtendedStatistics, SearchConfiguration
+from shardforge.sql.catalog.named_objects import ExtendedStatistics, NamedObject, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of, objects_named
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
+from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below, types_named
 from shardforge.sql.stored.definitions import columns_in
@@ -22,8 +33,9 @@ from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
-from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
+from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.relations import (
     ACCESS_METHOD,
     ATTRDEF,
@@ -106,46 +118,47 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
     yield from _trigger_depends(ctx)
 
 
-@kept_rows_of("pg_depend")
-def other_depends(ctx: VirtualContext) -> Iterator[Record]:
-    """The dependencies of routines, extensions, types and the other named objects."""
-    for stored in ctx.snapshot.routines:
-        yield from _routine_depends(ctx, stored.routine)
-    for named in ctx.snapshot.objects:
-        if named.schema_id:
-            yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
-        if isinstance(named, ExtendedStatistics):
-            for part in named.columns or (0,):
-                yield _depends(EXTENDED_STATISTICS, named.id, CLASS, named.table, "a", refsub=part)
-            for text in named.expressions:
-                yield from _calls(ctx, EXTENDED_STATISTICS, named.id, text)
-        for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
-            yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
-    yield from _extension_depends(ctx)
-    yield from _type_depends(ctx)
+@kept_rows_of_each("pg_depend", Divided.BY_ROUTINE)
+def routine_depends(ctx: VirtualContext, known: Known) -> Iterator[Record]:
+    """The dependencies of a user's routine, and of the casts that call it."""
+    routine = known.routine
+    if routine.id >= FIRST_USER_OID:
+        yield from _routine_depends(ctx, routine)
+        yield from (_depends(CAST, cast.oid, PROC, routine.id, "n") for cast in routine.casts)
 
 
-def _type_depends(ctx: VirtualContext) -> Iterator[Record]:
-    """The dependencies of types and casts."""
-    for known in ctx.snapshot.types():
-        yield _depends(TYPE, known.id, NAMESPACE, known.schema_id, "n")
-    for composite in ctx.snapshot.user_types.composites():
-        yield _depends(CLASS, composite.id, TYPE, composite.id, "i")
-        for column in composite.columns:
+@kept_rows_of_each("pg_depend", Divided.BY_NAMED_OBJECT)
+def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
+    """The dependencies of extended statistics, of a collation or of another named object."""
+    if named.schema_id:
+        yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
+    if isinstance(named, ExtendedStatistics):
+        for part in named.columns or (0,):
+            yield _depends(EXTENDED_STATISTICS, named.id, CLASS, named.table, "a", refsub=part)
+        for text in named.expressions:
+            yield from _calls(ctx, EXTENDED_STATISTICS, named.id, text)
+    for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
+        yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
+
+
+@kept_rows_of_each("pg_depend", Divided.BY_TYPE)
+def type_depends(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
+    """The dependencies of a type."""
+    yield _depends(TYPE, found.id, NAMESPACE, found.schema_id, "n")
+    if isinstance(found, CompositeType):
+        yield _depends(CLASS, found.id, TYPE, found.id, "i")
+        for column in found.columns:
             for used in type_below(column.domain or column.type_oid):
-                yield _depends(CLASS, composite.id, TYPE, used, "n", sub=column.id)
-    for known_routine, cast in ctx.snapshot.routines.casts.values():
-        if ctx.snapshot.routines.get(known_routine.routine.id) is not None:
-            yield _depends(CAST, cast.oid, PROC, known_routine.routine.id, "n")
-    for domain in ctx.snapshot.domains():
-        for used in type_below(domain.parent or domain.type_oid):
-            yield _depends(TYPE, domain.id, TYPE, used, "n")
-        for check in domain.checks:
-            yield _depends(CONSTRAINT, check.oid, TYPE, domain.id, "a")
-            for used in sorted(filter(ctx.snapshot.type_by_id, types_named(check.expression) - {domain.id})):
+                yield _depends(CLASS, found.id, TYPE, used, "n", sub=column.id)
+    elif isinstance(found, Domain):
+        for used in type_below(found.parent or found.type_oid):
+            yield _depends(TYPE, found.id, TYPE, used, "n")
+        for check in found.checks:
+            yield _depends(CONSTRAINT, check.oid, TYPE, found.id, "a")
+            for used in sorted(filter(ctx.snapshot.type_by_id, types_named(check.expression) - {found.id})):
                 yield _depends(CONSTRAINT, check.oid, TYPE, used, "n")
             yield from _calls(ctx, CONSTRAINT, check.oid, check.expression)
-        yield from _calls(ctx, TYPE, domain.id, domain.default)
+        yield from _calls(ctx, TYPE, found.id, found.default)
 
 
 def _rule_depends(ctx: VirtualContext) -> Iterator[Record]:
@@ -199,7 +212,8 @@ def _calls(ctx: VirtualContext, classid: int, oid: int, text: str | None) -> Ite
             yield _depends(classid, oid, TABLES[type(found)], used, "n")
 
 
-def _extension_depends(ctx: VirtualContext) -> Iterator[Record]:
+@kept_rows_of("pg_depend")
+def extension_depends(ctx: VirtualContext) -> Iterator[Record]:
     for extension in ctx.snapshot.extensions:
         yield _depends(EXTENSION, extension.id, NAMESPACE, extension.schema_id, "n")
         yield from _members(extension)

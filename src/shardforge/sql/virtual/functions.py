@@ -7,16 +7,17 @@ from functools import cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import SUPERUSER
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.routines import inputs, operator_row, row_of
+from shardforge.sql.catalog.routines import Known, inputs, operator_row, row_of
 from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of, lines_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.indexes import vector
+from shardforge.sql.virtual.kept_rows import Divided
 
 LANGUAGES: Final = (
     (12, "internal", False, False, (0, 0, 2246)),
@@ -102,11 +103,12 @@ def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
             yield {**record, "pronamespace": extension.schema_id, "proowner": extension.owner}
 
 
-@kept_rows_of("pg_proc")
-def user_procs(ctx: VirtualContext) -> Iterator[Record]:
-    """The routines that users have made."""
+@kept_rows_of_each("pg_proc", Divided.BY_ROUTINE)
+def user_procs(ctx: VirtualContext, known: Known) -> Iterator[Record]:
+    """A routine that a user has made."""
     languages = {name: oid for oid, name, *_ in LANGUAGES}
-    for routine, _ in ctx.snapshot.routines:
+    routine = known.routine
+    if routine.id >= FIRST_USER_OID:
         given = inputs(routine)
         yield {
             **_proc(row_of(routine, declared=True), languages),

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.descriptors import Column, Domain, Table, UserType
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.virtual.base import Record, kept_rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
-from shardforge.sql.virtual.kept_rows import Printed
+from shardforge.sql.virtual.kept_rows import Divided, Printed
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
 
@@ -152,10 +152,10 @@ def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
             yield {**place, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
 
 
-@kept_rows_of("check_constraints", INFORMATION)
-def domain_checks(ctx: VirtualContext) -> Iterator[Record]:
-    """The checks of domains."""
-    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
+@kept_rows_of_each("check_constraints", Divided.BY_TYPE, INFORMATION)
+def domain_checks(ctx: VirtualContext, domain: UserType) -> Iterator[Record]:
+    """The checks of a domain."""
+    if isinstance(domain, Domain):
         for check in domain.checks:
             yield {
                 "constraint_catalog": ctx.snapshot.database.name,
@@ -163,6 +163,12 @@ def domain_checks(ctx: VirtualContext) -> Iterator[Record]:
                 "constraint_name": check.name,
                 "check_clause": Printed(_clause, None, check.expression),
             }
+
+
+@kept_rows_of("check_constraints", INFORMATION)
+def information_domain_checks(ctx: VirtualContext) -> Iterator[Record]:
+    """The checks of the domains of information_schema."""
+    return (record for domain in INFORMATION_DOMAINS for record in domain_checks(ctx, domain))
 
 
 def _clause(reader: Reader, table: Table | None, text: str) -> str:

@@ -1,10 +1,12 @@
 """Keeps the rows of catalog tables from one snapshot of a database to the next, and finds them by their values.
 
-A table consists of sections. A section has one group of rows, or one for each relation. A group serves every snapshot
-that gives the answers from which it was made, so uncommitted DDL and rollbacks need no case of their own.
+A table consists of sections. A section has one group of rows, or one for each relation, type or other object. A group
+serves every snapshot that gives the answers from which it was made, so uncommitted DDL and rollbacks need no case of
+their own.
 
-The groups of relations are bounded: those that were used longest ago are given up, and made again when they are wanted.
-A listing knows which relations have a value in a column, and holds no rows.
+The groups of objects are bounded: those that were used longest ago are given up, and made again when they are wanted.
+A scan of more objects than fit makes its rows without groups. A listing knows which objects have a value in a column,
+and holds no rows.
 
 Sessions share all of this, and may yield anywhere. So nothing is stored before it is complete, and nothing that was
 stored is edited, except that a cache gains or loses an entry.
@@ -14,6 +16,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from enum import Enum
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias, cast
@@ -21,8 +24,9 @@ from typing import Any, Final, NamedTuple, TypeAlias, cast
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.scheduler.yielding import each, unbroken, yield_point
 from shardforge.sql.catalog.relations import Rows, VirtualContext, VirtualSettings, Wanted
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.shown import Reader
+from shardforge.sql.virtual.few_relations import FewRelations
 from shardforge.sql.virtual.reads import WHOLE, NotingSnapshot, still_hold
 
 Row: TypeAlias = tuple[Any, ...]
@@ -30,7 +34,10 @@ Row: TypeAlias = tuple[Any, ...]
 LISTINGS_MAX: Final = 3
 """The snapshots for which a section keeps a listing. Sessions with uncommitted DDL each have their own."""
 ROWS_MAX: Final = 60_000
-"""The rows of relations that a database keeps."""
+"""The rows of objects that a database keeps."""
+_SCAN_SHARE: Final = 16
+"""A scan keeps nothing if it reads more objects than this part of ROWS_MAX. It would only push out what others use."""
+_OBJECTS_A_STEP: Final = 64
 _GROUP_ROWS: Final = 3
 """A group itself takes as much memory as this number of rows."""
 SCANNED_MAX: Final = 32
@@ -56,12 +63,26 @@ def printed(row: Row, ctx: VirtualContext) -> Row:
     return tuple([value.text(ctx) if type(value) is Printed else value for value in row])
 
 
+class Divided(Enum):
+    """The objects of which each has a group of its own. The value is the path to a snapshot's map of them."""
+
+    BY_RELATION = "_relations"
+    BY_TYPE = "user_types._by_id"
+    BY_ROUTINE = "routines._by_id"
+    BY_NAMED_OBJECT = "objects._by_id"
+    BY_SCHEMA = "_schemas"
+
+    def objects(self, snapshot: CatalogSnapshot) -> SharedMap[int, Any]:
+        """All of them, by their oids."""
+        found: SharedMap[int, Any] = attrgetter(self.value)(snapshot)
+        return found
+
+
 class Section(NamedTuple):
     """Some rows of a catalog table, which follow from the catalog alone."""
 
     rows: Rows
-    by_relation: bool
-    """Whether each row belongs to one of the relations that the snapshot lists."""
+    divided: Divided | None
 
 
 class _Sources(NamedTuple):
@@ -70,7 +91,15 @@ class _Sources(NamedTuple):
     snapshot: CatalogSnapshot
     settings: VirtualSettings
     """They are needed to bind a view, and must leave no trace in the rows."""
+    listed: Sequence[Any] = ()
+    """The objects whose rows are wanted."""
     wanted: None = None
+
+
+def listed(ctx: VirtualContext, divided: Divided) -> Iterable[Any]:
+    """The objects whose rows the maker of a section is to make."""
+    sources: object = ctx
+    return sources.listed if isinstance(sources, _Sources) else divided.objects(ctx.snapshot).values()
 
 
 def _matching(index: Mapping[Any, Collection[int]], wanted: Wanted) -> list[Collection[int]]:
@@ -86,21 +115,28 @@ def _candidates(index_of: Callable[[int], Mapping[Any, Collection[int]]], wanted
     return set().union(*min(found, key=lambda entries: sum(map(len, entries))))
 
 
+def _passing(rows: list[Row], wanted: Sequence[Wanted]) -> list[Row]:
+    for place, values, negated in wanted:
+        rows = [row for row in each(rows) if (row[place] in values) != negated]
+    return rows
+
+
 class _Group:
     """Rows that are made together, and what they were made from."""
 
-    __slots__ = ("_indexes", "_prints", "_version", "reads", "relation", "rows")
+    __slots__ = ("_indexes", "_prints", "_version", "reads", "rows", "subject")
 
-    def __init__(self, section: Section, ctx: VirtualContext, relation: StoredRelation | None) -> None:
-        noting = NotingSnapshot(ctx.snapshot, relation)
-        self.relation = relation
+    def __init__(self, section: Section, ctx: VirtualContext, subject: Any) -> None:
+        """`subject` is the object of a divided section, and otherwise None."""
+        noting = NotingSnapshot(ctx.snapshot, subject if section.divided is Divided.BY_RELATION else None)
+        self.subject = subject
         self.reads = noting.reads
         self._version = ctx.snapshot.version
         """The version of the last snapshot in which they held."""
         self.rows: list[Row] = []
         self._prints = False
         self._indexes: dict[int, dict[Any, list[int]]] = {}
-        for row in section.rows(cast("VirtualContext", _Sources(noting, ctx.settings))):
+        for row in section.rows(cast("VirtualContext", _Sources(noting, ctx.settings, (subject,)))):
             self.rows.append(row)
             self._prints = self._prints or Printed in map(type, row)
             yield_point()
@@ -115,8 +151,7 @@ class _Group:
         rows = self.rows
         if wanted and len(rows) > SCANNED_MAX:
             rows = [rows[number] for number in sorted(_candidates(self._index, wanted))]
-        for place, values, negated in wanted:
-            rows = [row for row in each(rows) if (row[place] in values) != negated]
+        rows = _passing(rows, wanted)
         return (printed(row, ctx) for row in rows) if self._prints else rows
 
     def _index(self, place: int) -> dict[Any, list[int]]:
@@ -135,7 +170,7 @@ class _Groups:
     def __init__(self) -> None:
         self._whole: dict[Section, _Group] = {}
         """The group of each section that is not divided."""
-        self._of_relations: OrderedDict[tuple[Section, int], _Group] = OrderedDict()
+        self._of_objects: OrderedDict[tuple[Section, int], _Group] = OrderedDict()
         self._rows = 0
 
     def whole(self, section: Section, ctx: VirtualContext) -> _Group:
@@ -144,17 +179,17 @@ class _Groups:
             group = self._whole[section] = _Group(section, ctx, None)
         return group
 
-    def of(self, section: Section, ctx: VirtualContext, relation: StoredRelation) -> _Group:
-        key = section, relation.id
-        group = self._of_relations.get(key)
-        if group is None or group.relation is not relation or not group.serves(ctx.snapshot):
-            group = _Group(section, ctx, relation)
+    def of(self, section: Section, ctx: VirtualContext, oid: int, subject: object) -> _Group:
+        key = section, oid
+        group = self._of_objects.get(key)
+        if group is None or group.subject is not subject or not group.serves(ctx.snapshot):
+            group = _Group(section, ctx, subject)
         unbroken(self._keep, key, group)
         return group
 
     def _keep(self, key: tuple[Section, int], group: _Group) -> None:
         """Make a group the latest, and give up the oldest. Nobody else may run meanwhile, or the count would drift."""
-        groups = self._of_relations
+        groups = self._of_objects
         if (known := groups.pop(key, None)) is not None:  # another session may have stored one meanwhile
             self._rows -= len(known.rows) + _GROUP_ROWS
         groups[key] = group
@@ -177,28 +212,30 @@ def _keys_of(group: _Group, place: int) -> tuple[Any, ...]:
 
 
 class _Listing:
-    """The relations of one snapshot, by the values that their groups have in some columns."""
+    """The objects of one snapshot, by the values that their groups have in some columns."""
 
     def __init__(self, places: Iterable[int]) -> None:
         self.version = 0
         self.indexes: dict[int, Members] = {place: SharedMap() for place in sorted({_READS, _HAS_ROWS, *places})}
-        self._relations: SharedMap[int, StoredRelation] = SharedMap()
+        self._objects: SharedMap[int, Any] = SharedMap()
         self._keys: SharedMap[int, tuple[tuple[Any, ...], ...]] = SharedMap()
-        """The keys of each relation in each of the indexes."""
+        """The keys of each object in each of the indexes."""
         self._sources: dict[str, Any] = {}
         """The snapshot's attributes that any group has read."""
 
-    def followed_by(self, snapshot: CatalogSnapshot, group_of: Callable[[StoredRelation], _Group]) -> _Listing:
+    def followed_by(
+        self, snapshot: CatalogSnapshot, divided: Divided, group_of: Callable[[int, object], _Group]
+    ) -> _Listing:
         """The listing of another snapshot. Only the groups that their differences touch are read."""
         made, paths = _Listing(()), set(self._sources)
-        made.version, made._relations, made._keys = snapshot.version, snapshot.relations_by_id, self._keys.copy()
+        made.version, made._objects, made._keys = snapshot.version, divided.objects(snapshot), self._keys.copy()
         made.indexes = {place: index.copy() for place, index in self.indexes.items()}
         nothing = ((),) * len(made.indexes)
-        for oid in sorted(self._outdated(snapshot)):
+        for oid in sorted(self._outdated(snapshot, made._objects)):
             yield_point()
             old, new = made._keys.discard(oid) or nothing, nothing
-            if (relation := made._relations.get(oid)) is not None:
-                group = group_of(relation)
+            if (subject := made._objects.get(oid)) is not None:
+                group = group_of(oid, subject)
                 paths.update(path for path, _ in group.reads)
                 new = made._keys[oid] = tuple([_keys_of(group, place) for place in made.indexes])
             for index, before, after in zip(made.indexes.values(), old, new, strict=True):
@@ -207,8 +244,8 @@ class _Listing:
         made._sources = {path: attrgetter(path)(snapshot) for path in paths}
         return made
 
-    def _outdated(self, snapshot: CatalogSnapshot) -> set[int]:
-        found = set(self._relations.changed_keys(snapshot.relations_by_id))
+    def _outdated(self, snapshot: CatalogSnapshot, objects: SharedMap[int, Any]) -> set[int]:
+        found = set(self._objects.changed_keys(objects))
         for path, old in self._sources.items():
             new = attrgetter(path)(snapshot)
             if new is not old:
@@ -217,13 +254,15 @@ class _Listing:
         return found
 
     def find(self, wanted: Sequence[Wanted]) -> list[int]:
-        """The relations that may have wanted rows, the oldest first."""
+        """The objects that may have wanted rows, the oldest first."""
         if not wanted:
             return members(self.indexes[_HAS_ROWS], True)
         return sorted(_candidates(self.indexes.__getitem__, wanted))
 
 
-def _listing(section: Section, ctx: VirtualContext, groups: _Groups, wanted: Sequence[Wanted]) -> _Listing:
+def _listing(
+    section: Section, divided: Divided, ctx: VirtualContext, groups: _Groups, wanted: Sequence[Wanted]
+) -> _Listing:
     """The snapshot's listing of a section, with an index for each wanted column."""
     snapshot, places = ctx.snapshot, {one.place for one in wanted}
     known: list[_Listing] = snapshot.derived.get(section) or [_Listing(places)]
@@ -232,22 +271,48 @@ def _listing(section: Section, ctx: VirtualContext, groups: _Groups, wanted: Seq
     for listing in known:
         if listing.version == snapshot.version:
             return listing
-    listing = known[0].followed_by(snapshot, partial(groups.of, section, ctx))
+    listing = known[0].followed_by(snapshot, divided, partial(groups.of, section, ctx))
     snapshot.derived[section] = [listing, *known][:LISTINGS_MAX]
     return listing
+
+
+def _unkept_rows(
+    section: Section, ctx: VirtualContext, objects: Mapping[int, Any], oids: Sequence[int], wanted: Sequence[Wanted]
+) -> Iterator[Row]:
+    """The wanted rows of some objects. Nothing notes what they are made from, so they cost less than a group's."""
+    for first in range(0, len(oids), _OBJECTS_A_STEP):
+        some, rows = oids[first : first + _OBJECTS_A_STEP], []
+        subjects = [objects[oid] for oid in some if oid in objects]
+        sources = _Sources(FewRelations(ctx.snapshot, some), ctx.settings, subjects)
+        for row in section.rows(cast("VirtualContext", sources)):
+            rows.append(row)
+            yield_point()
+        yield_point()
+        yield from (printed(row, ctx) if Printed in map(type, row) else row for row in _passing(rows, wanted))
 
 
 def find_rows(
     sections: Sequence[Section], ctx: VirtualContext, oids: Collection[int] | None, wanted: Sequence[Wanted]
 ) -> Iterator[Row]:
     """The wanted rows of a table. If `oids` are given, no other relations have such rows."""
-    derived, relations = ctx.snapshot.derived, ctx.snapshot.relations_by_id
+    derived, most = ctx.snapshot.derived, ROWS_MAX // _SCAN_SHARE
     groups: _Groups = derived.get(_Groups) or derived.setdefault(_Groups, _Groups())
     for section in sections:
-        if not section.by_relation:
+        divided = section.divided
+        if divided is None:
             yield from groups.whole(section, ctx).find(ctx, wanted)
             continue
-        for oid in _listing(section, ctx, groups, wanted).find(wanted) if oids is None else sorted(oids):
+        objects = divided.objects(ctx.snapshot)
+        if oids is not None and divided is Divided.BY_RELATION:
+            found = sorted(oids)
+        elif not objects or (not wanted and len(objects) > most):
+            found = list(objects)
+        else:
+            found = _listing(section, divided, ctx, groups, wanted).find(wanted)
+        if len(found) > most:
+            yield from _unkept_rows(section, ctx, objects, found, wanted)
+            continue
+        for oid in found:
             yield_point()
-            if (relation := relations.get(oid)) is not None:
-                yield from groups.of(section, ctx, relation).find(ctx, wanted)
+            if (subject := objects.get(oid)) is not None:
+                yield from groups.of(section, ctx, oid, subject).find(ctx, wanted)

@@ -20,6 +20,7 @@ from shardforge.sql.catalog.descriptors import (
     Index,
     Sequence,
     Table,
+    UserType,
     View,
 )
 from shardforge.sql.catalog.inheritance import OWN
@@ -32,14 +33,13 @@ from shardforge.sql.catalog.replication.descriptors import Publication, Subscrip
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.holders import rewrite_oid
-from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import find_type, input_function, is_row_type, output_function
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, lines_of, rows_of
-from shardforge.sql.virtual.kept_rows import Printed
+from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.kept_rows import Divided, Printed
 
 CLASS: Final = 1259
 LARGE_OBJECT: Final = 2613
@@ -160,10 +160,10 @@ def pg_class(ctx: VirtualContext) -> Iterator[Record]:
     yield from _system_classes(ctx.snapshot.database.postgresql_version)
 
 
-@kept_rows_of("pg_class")
-def composite_classes(ctx: VirtualContext) -> Iterator[Record]:
-    """Composite types."""
-    for composite in ctx.snapshot.user_types.composites():
+@kept_rows_of_each("pg_class", Divided.BY_TYPE)
+def composite_classes(ctx: VirtualContext, composite: UserType) -> Iterator[Record]:
+    """A composite type."""
+    if isinstance(composite, CompositeType):
         yield _class(
             oid=composite.id,
             relname=composite.name,
@@ -372,10 +372,10 @@ def pg_attribute(ctx: VirtualContext) -> Iterator[Record]:
     yield from _system_attributes(ctx.snapshot.database.postgresql_version)
 
 
-@kept_rows_of("pg_attribute")
-def composite_attributes(ctx: VirtualContext) -> Iterator[Record]:
-    """The attributes of composite types."""
-    for composite in ctx.snapshot.user_types.composites():
+@kept_rows_of_each("pg_attribute", Divided.BY_TYPE)
+def composite_attributes(ctx: VirtualContext, composite: UserType) -> Iterator[Record]:
+    """The attributes of a composite type."""
+    if isinstance(composite, CompositeType):
         yield from (_column(ctx.snapshot, composite, column) for column in composite.columns)
 
 
@@ -503,86 +503,3 @@ def pg_rewrite(ctx: VirtualContext) -> Iterator[Record]:
             "ev_qual": rule.condition or "<>",
             "ev_action": "; ".join(rule.actions),
         }
-
-
-def _described(objoid: int, classoid: int, text: str | None, sub: int = 0) -> Iterator[Record]:
-    if text is not None:
-        yield {"objoid": objoid, "classoid": classoid, "objsubid": sub, "description": text}
-
-
-@cache
-def system_descriptions() -> dict[tuple[int, int], str]:
-    """(catalog oid, object oid) -> PostgreSQL's own description of a type, function, operator, ..."""
-    return {(int(f[1]), int(f[0])): f[2] for f in lines_of("pg_description")}
-
-
-@kept_rows_of("pg_description")
-def pg_description(ctx: VirtualContext) -> Iterator[Record]:
-    """PostgreSQL's descriptions of its own objects."""
-    for (classoid, objoid), text in system_descriptions().items():
-        yield from _described(objoid, classoid, text)
-
-
-@kept_rows_of("pg_description", by_relation=True)
-def relation_comments(ctx: VirtualContext) -> Iterator[Record]:
-    """The comments of relations and of their parts."""
-    for relation in ctx.snapshot.relations():
-        yield from _described(relation.id, CLASS, relation.comment)
-        if isinstance(relation, (Table, View)):
-            for column_id, text in relation.column_comments.items():
-                if relation.schema_id == PG_TOAST:
-                    yield from _described(column_id, LARGE_OBJECT, text)
-                else:
-                    yield from _described(relation.id, CLASS, text, column_id)
-        if isinstance(relation, Table):
-            for index in relation.indexes:
-                yield from _described(index.id, CLASS, index.comment)
-            oids = {i.name: i.constraint_oid for i in relation.indexes if i.constraint}
-            oids |= {c.name: c.oid for c in relation.checks}
-            oids |= {k.name: k.oid for k in relation.foreign_keys}
-            oids |= {one.name: oid for oid, one in listed_not_nulls(ctx.snapshot, relation).items()}
-            for name, oid in oids.items():
-                yield from _described(oid, CONSTRAINT, relation.constraint_comments.get(name))
-            for policy in relation.policies:
-                yield from _described(policy.oid, POLICY, policy.comment)
-    for _, rule in ruled(ctx.snapshot):
-        yield from _described(rule.oid, REWRITE, rule.comment)
-    for owner in ctx.snapshot.triggered():
-        for trigger in owner.triggers:
-            yield from _described(trigger.oid, TRIGGER, trigger.comment)
-
-
-@kept_rows_of("pg_description")
-def other_comments(ctx: VirtualContext) -> Iterator[Record]:
-    """The comments of routines, types and the other named objects."""
-    for stored in ctx.snapshot.routines:
-        yield from _described(stored.routine.id, PROC, stored.routine.comment)
-    for _, operator in ctx.snapshot.routines.operators():
-        yield from _described(operator.oid, OPERATOR, operator.comment)
-    for known in ctx.snapshot.types():
-        yield from _described(known.id, TYPE, known.comment)
-    for extension in ctx.snapshot.extensions:
-        yield from _described(extension.id, EXTENSION, extension.comment)
-    for named in ctx.snapshot.objects:
-        yield from _described(named.id, TABLES[type(named)], named.comment)
-    for domain in ctx.snapshot.domains():
-        for oid, text in domain.constraint_comments.items():
-            yield from _described(oid, CONSTRAINT, text)
-
-
-@kept_rows_of("pg_description")
-def schema_comments(ctx: VirtualContext) -> Iterator[Record]:
-    """The comments of schemas."""
-    for schema in ctx.snapshot.schemas():
-        yield from _described(schema.id, NAMESPACE, schema.comment)
-
-
-@rows_of("pg_shdescription")
-def pg_shdescription(ctx: VirtualContext) -> Iterator[Record]:
-    """Comments of databases and roles."""
-    for database in ctx.snapshot.databases():
-        if database.comment is not None:
-            yield {"objoid": database.id, "classoid": DATABASE, "description": database.comment}
-    for role in ctx.snapshot.roles():
-        if role.comment is not None:
-            yield {"objoid": role.id, "classoid": AUTHID, "description": role.comment}

@@ -21,8 +21,8 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, rows_of
-from shardforge.sql.virtual.kept_rows import Printed
+from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.kept_rows import Divided, Printed
 
 _RANGES: Final = (
     # range, subtype, multirange, collation, operator class
@@ -206,9 +206,14 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
     yield {**common, **_array_over(ctx, domain), "typalign": "d" if below["typalign"] == "d" else "i"}
 
 
+@cache
+def _types_by_oid(extension: str) -> dict[int, Record]:
+    return {row["oid"]: row for row in (*_system_types(), *_extension_types(extension))}
+
+
 def _below(oid: int) -> Record:
     """The row of the type that a domain is made of; an enum's has what matters of int4's."""
-    found = {row["oid"]: row for row in (*_system_types(), *_extension_types(pgdata.extension_of(oid)))}
+    found = _types_by_oid(pgdata.extension_of(oid))
     if oid in found:
         return found[oid]
     if is_composite(oid):
@@ -255,10 +260,10 @@ def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str 
     }
 
 
-@kept_rows_of("pg_enum")
-def pg_enum(ctx: VirtualContext) -> Iterator[Record]:
+@kept_rows_of_each("pg_enum", Divided.BY_TYPE)
+def pg_enum(ctx: VirtualContext, enum: UserType) -> Iterator[Record]:
     """Labels in order. Where a float4 cannot tell their values apart, their order is their number in the row."""
-    for enum in ctx.snapshot.enums():
+    if isinstance(enum, Enum):
         orders = [_float4(label.order) for label in enum.labels]
         if len(set(orders)) < len(orders):
             orders = [float(number) for number in range(1, len(orders) + 1)]
@@ -298,18 +303,24 @@ def row_types(ctx: VirtualContext) -> Iterator[Record]:
 
 
 @kept_rows_of("pg_type")
-def user_types(ctx: VirtualContext) -> Iterator[Record]:
-    """The types that users have made, each with its array type."""
-    for enum in ctx.snapshot.enums():
-        yield from _enum_type(ctx, enum)
-    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
+def information_domains(ctx: VirtualContext) -> Iterator[Record]:
+    """The domains of information_schema, each with its array type."""
+    for domain in INFORMATION_DOMAINS:
         yield from _domain_type(ctx, domain)
-    for composite in ctx.snapshot.user_types.composites():
-        acl = list_text(ctx.snapshot, composite.acl)
-        yield {**_row_type(composite, array=False), "typacl": acl}
-        yield {**_row_type(composite, array=True), "typname": _array_over(ctx, composite)["typname"]}
-    for ranges in ctx.snapshot.user_types.ranges():
-        yield from _range_types(ctx, ranges)
+
+
+@kept_rows_of_each("pg_type", Divided.BY_TYPE)
+def user_types(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
+    """A type that a user has made, with its array type."""
+    if isinstance(found, Enum):
+        yield from _enum_type(ctx, found)
+    elif isinstance(found, Domain):
+        yield from _domain_type(ctx, found)
+    elif isinstance(found, CompositeType):
+        yield {**_row_type(found, array=False), "typacl": list_text(ctx.snapshot, found.acl)}
+        yield {**_row_type(found, array=True), "typname": _array_over(ctx, found)["typname"]}
+    else:
+        yield from _range_types(ctx, found)
 
 
 @rows_of("pg_range")

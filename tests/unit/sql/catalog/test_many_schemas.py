@@ -75,6 +75,18 @@ QUESTIONS = [
     " JOIN information_schema.key_column_usage k USING (constraint_schema, constraint_name)"
     " WHERE t.table_schema = '{s}'",
 ]
+OTHER_OBJECTS = """
+CREATE SCHEMA x; CREATE TYPE e AS ENUM ('a'); CREATE FUNCTION f() RETURNS int RETURN 1;
+CREATE STATISTICS x ON id, v FROM a
+"""
+AFTER_DDL = [
+    "SELECT enumlabel FROM pg_type t JOIN pg_enum ON enumtypid = t.oid WHERE t.oid = 'e'::regtype",
+    "SELECT proname FROM pg_proc WHERE pronamespace = 's0'::regnamespace",
+    "SELECT objid FROM pg_depend WHERE refobjid = 'a'::regclass",
+    "SELECT description FROM pg_description WHERE objoid = 'a'::regclass",
+    "SELECT attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE c.oid = 'a'::regclass",
+    "SELECT conname FROM pg_constraint WHERE contypid = 'small'::regtype",
+]
 
 
 async def add_tenants(session: Session, numbers: range) -> None:
@@ -99,6 +111,13 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
             committed = "CREATE TABLE c (id serial PRIMARY KEY REFERENCES a); DROP TABLE c"
             counts = [await calls(run_script(session, committed), "shardforge.sql.catalog") for _ in range(4)]
             work.setdefault(committed, []).append(min(counts))
+            for text in AFTER_DDL:
+                counts = []
+                for _ in range(3):  # the first brings the indexes up to date
+                    await run_script(session, f"BEGIN; {OTHER_OBJECTS}")
+                    counts.append(await calls(run(session, text), "shardforge.sql"))
+                    await run(session, "ROLLBACK")
+                work.setdefault(text, []).append(min(counts))
             for text in STATEMENTS:
                 counts = []
                 for _ in range(2):  # the first brings the indexes up to date
@@ -126,11 +145,24 @@ async def test_a_search_by_schema_finds_what_a_filter_passes() -> None:
 
 async def test_kept_rows_are_bounded_and_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kept_rows, "ROWS_MAX", 40)
+    monkeypatch.setattr(kept_rows, "_SCAN_SHARE", 1)
     async with running_node() as node:
         session = session_of(node)
         await add_tenants(session, range(5))
         for _ in range(2):
             assert await run(session, "SELECT count(*) FROM pg_constraint WHERE conname = 'k'") == [(5,)]
             assert await run(session, "SELECT count(*) FROM pg_attribute WHERE attname = 'g'") == [(5,)]
-        groups = session.catalog.derived[kept_rows._Groups]._of_relations.values()
+        groups = session.catalog.derived[kept_rows._Groups]._of_objects.values()
         assert 0 < sum(len(group.rows) for group in groups) <= 40
+
+
+async def test_a_scan_of_more_than_fits_gives_the_same_rows_and_keeps_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    tables = ["pg_class", "pg_attrdef", "pg_constraint", "pg_depend", "pg_enum", "pg_index", "pg_trigger"]
+    async with running_node() as node:
+        session = session_of(node)
+        await add_tenants(session, range(2))
+        with monkeypatch.context() as patch:
+            patch.setattr(kept_rows, "_SCAN_SHARE", kept_rows.ROWS_MAX)
+            unkept = [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]
+        assert not session.catalog.derived[kept_rows._Groups]._of_objects
+        assert unkept == [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]

@@ -9,7 +9,7 @@ from shardforge.sql.catalog.large_objects import tables_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
-from shardforge.sql.virtual.relations import system_descriptions
+from shardforge.sql.virtual.comments import system_descriptions
 
 _OF_NAMED_OBJECTS: Final = (
     None,
