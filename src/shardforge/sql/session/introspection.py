@@ -60,7 +60,7 @@ class Introspection:
         self._objects = large_objects
         self._positions: dict[int, Position] = {}
         self._large_objects: list[LargeObject] | None = None
-        self._counters = Reading(session.instance)
+        self._reading: Reading | None = None
         self._lock_view: LockView | None = None
         self._snapshot: CatalogSnapshot | None = None
         self.wanted: tuple[str, frozenset[Any]] | None = None
@@ -174,6 +174,12 @@ class Introspection:
     def started_us(self) -> int:
         """When the node started, in microseconds since 2000."""
         return self.session.instance.started_us - UNIX_EPOCH_TO_2000_US
+
+    @property
+    def _counters(self) -> Reading:
+        if self._reading is None:
+            self._reading = Reading(self.session.instance)
+        return self._reading
 
     def log_totals(self) -> LogTotals:
         """What all replicas have written to their Raft logs."""

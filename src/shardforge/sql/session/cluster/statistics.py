@@ -69,22 +69,20 @@ class _Fetched(Generic[V]):
     A statement that keeps asking for others gets all of them, so that it does not wait for other processes in each row.
     """
 
-    def __init__(self, fetch: Callable[[list[int] | None], Mapping[int, V]], *, in_parts: bool) -> None:
-        """`fetch` takes the wanted numbers, or None for all."""
-        self._fetch = fetch
+    def __init__(self, *, in_parts: bool) -> None:
         self._parts_left = _PARTS_MAX if in_parts else 0
         self._values: dict[int, V | None] = {}
         self._has_all = False
 
-    def get(self, number: int, others: Others) -> V | None:
-        """The value of a number; None if there is none."""
+    def get(self, number: int, others: Others, fetch: Callable[[list[int] | None], Mapping[int, V]]) -> V | None:
+        """The value of a number; None if there is none. `fetch` takes the wanted numbers, or None for all."""
         if not self._has_all and number not in self._values:
             wanted = others() if self._parts_left else None
             if wanted is None:
-                self._values, self._has_all = {**self._fetch(None), **self._values}, True
+                self._values, self._has_all = {**fetch(None), **self._values}, True
             else:
                 missing = [one for one in each([number, *wanted]) if one not in self._values]
-                found = self._fetch(missing)
+                found = fetch(missing)
                 self._values.update((one, found.get(one)) for one in each(missing))
                 self._parts_left -= 1
         return self._values.get(number)
@@ -102,8 +100,8 @@ class Reading:
         self._all_counters: list[Counters] = []
         self._all_totals: list[Totals] = []
         in_parts = instance.membership is None or instance.membership.calls.are_understood(_OF_RELATIONS.method)
-        self._relations = _Fetched(self._fetch_relations, in_parts=in_parts)
-        self._activity = _Fetched(self._fetch_activity, in_parts=in_parts)
+        self._relations: _Fetched[list[_Values]] = _Fetched(in_parts=in_parts)
+        self._activity: _Fetched[TableActivity] = _Fetched(in_parts=in_parts)
 
     def _counters(self) -> list[Counters]:
         if not self._all_counters:
@@ -132,12 +130,12 @@ class Reading:
 
     def relations(self, oids: Iterable[int], others: Others) -> list[int]:
         """The sums for these tables or indexes, in the order of `Counts.values`."""
-        found = [values for oid in oids for values in self._relations.get(oid, others) or ()]
+        found = [values for oid in oids for values in self._relations.get(oid, others, self._fetch_relations) or ()]
         return _sums(found, Counts().values())
 
     def activity(self, number: int, others: Others) -> TableActivity:
         """The changes and samples of the table with a number in keys."""
-        return self._activity.get(number, others) or TableActivity()
+        return self._activity.get(number, others, self._fetch_activity) or TableActivity()
 
     def transactions(self, database: str) -> tuple[int, int]:
         """How many were committed, and how many rolled back."""
