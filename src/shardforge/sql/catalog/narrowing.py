@@ -63,7 +63,7 @@ def _named(snapshot: CatalogSnapshot, name: str, schemas: Iterable[int] | None =
 
 
 def _of_schemas(_snapshot: CatalogSnapshot, _value: object) -> Iterable[int]:
-    """The rows are about schemas. Their maker looks up the wanted ones (`VirtualContext.wanted`)."""
+    """The rows are about schemas, or about their types or routines. Their maker reads `VirtualContext.wanted`."""
     return ()
 
 
@@ -103,15 +103,20 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_views": {"viewname": _named},
     "information_schema.column_privileges": _NAMED,
     "information_schema.columns": _NAMED,
+    "information_schema.domain_constraints": dict.fromkeys(("constraint_schema", "domain_schema"), _of_schemas),
+    "information_schema.domains": {"domain_schema": _of_schemas},
     "information_schema.key_column_usage": _NAMED,
+    "information_schema.parameters": {"specific_schema": _of_schemas},
     "information_schema.role_column_grants": _NAMED,
     "information_schema.role_table_grants": _NAMED,
+    "information_schema.routines": dict.fromkeys(("routine_schema", "specific_schema"), _of_schemas),
     "information_schema.schemata": {"schema_name": _of_schemas},
     "information_schema.sequences": {"sequence_name": _named},
     "information_schema.table_constraints": _NAMED,
     "information_schema.table_privileges": _NAMED,
     "information_schema.tables": _NAMED,
     "information_schema.triggers": {"event_object_table": _named},
+    "information_schema.user_defined_types": {"user_defined_type_schema": _of_schemas},
     "information_schema.views": _NAMED,
 }
 """The finders, by catalog table and column."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from shardforge.encoding.storedtypes import RANGE_OIDS, multirange_of
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
-from shardforge.sql.catalog.descriptors import CompositeType, Domain, Enum, EnumLabel, RangeType, UserType
+from shardforge.sql.catalog.descriptors import Domain, Enum, EnumLabel, RangeType, UserType
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 
 
@@ -130,10 +130,6 @@ class UserTypes:
     def domains(self) -> Iterator[Domain]:
         """Every domain."""
         return (known for known in self if isinstance(known, Domain))
-
-    def composites(self) -> Iterator[CompositeType]:
-        """Every composite type."""
-        return (known for known in self if isinstance(known, CompositeType))
 
     def ranges(self) -> Iterator[RangeType]:
         """Every range type, the oldest first. The highest bits of its oid name the type of its bounds."""

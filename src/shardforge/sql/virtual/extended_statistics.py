@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardforge.sql.catalog.named_objects import ExtendedStatistics
-from shardforge.sql.catalog.object_names import objects
+from shardforge.sql.catalog.named_objects import ExtendedStatistics, NamedObject
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of_each
 from shardforge.sql.virtual.indexes import vector
+from shardforge.sql.virtual.kept_rows import Divided
 
 
-@rows_of("pg_statistic_ext")
-def pg_statistic_ext(ctx: VirtualContext) -> Iterator[Record]:
+@kept_rows_of_each("pg_statistic_ext", Divided.BY_NAMED_OBJECT)
+def pg_statistic_ext(ctx: VirtualContext, found: NamedObject) -> Iterator[Record]:
     """One row for each extended statistics object."""
-    for found in objects(ctx.snapshot, ExtendedStatistics):
+    if isinstance(found, ExtendedStatistics):
         yield {
             "oid": found.id,
             "stxrelid": found.table,

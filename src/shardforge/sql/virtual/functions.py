@@ -206,9 +206,9 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
-@rows_of("pg_cast")
+@kept_rows_of("pg_cast")
 def pg_cast(ctx: VirtualContext) -> Iterator[Record]:
-    """Casts."""
+    """Casts. The rows are kept, because pg_dump searches them once for each function."""
     for c in pgdata.casts().values():
         if not _is_listed(ctx, c.oid) or (c.castsource, c.casttarget) in ctx.snapshot.routines.casts:
             continue

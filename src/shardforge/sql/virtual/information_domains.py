@@ -6,22 +6,32 @@ Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TypeVar
 
+from shardforge.sql.catalog.descriptors import CompositeType, Domain
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of, wanted_schemas
 from shardforge.sql.virtual.information_tables import INFORMATION
 from shardforge.sql.virtual.information_types import collation_facts, facts_below
 from shardforge.sql.virtual.listings import schema_name
+
+T = TypeVar("T")
+
+
+def _wanted_types(ctx: VirtualContext, kind: type[T]) -> Iterator[T]:
+    """The types of one kind in the schemas that a query wants."""
+    for schema in wanted_schemas(ctx):
+        yield from (found for found in ctx.snapshot.user_types.of_schema(schema.id) if isinstance(found, kind))
 
 
 @rows_of("domains", INFORMATION)
 def domains(ctx: VirtualContext) -> Iterator[Record]:
     """Domains, with the types below them."""
     database = ctx.snapshot.database.name
-    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
+    for domain in (*INFORMATION_DOMAINS, *_wanted_types(ctx, Domain)):
         facts = facts_below(ctx, domain)
         if facts["data_type"] == "ARRAY":  # this view alone spells an array out
             built_in = facts["udt_schema"] == "pg_catalog"
@@ -41,7 +51,7 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
 def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """The CHECKs of domains."""
     database = ctx.snapshot.database.name
-    for domain in (*INFORMATION_DOMAINS, *ctx.snapshot.domains()):
+    for domain in (*INFORMATION_DOMAINS, *_wanted_types(ctx, Domain)):
         schema = schema_name(ctx, domain.schema_id)
         for check in domain.checks:
             yield {
@@ -59,7 +69,7 @@ def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("user_defined_types", INFORMATION)
 def user_defined_types(ctx: VirtualContext) -> Iterator[Record]:
     """Composite types."""
-    for composite in ctx.snapshot.user_types.composites():
+    for composite in _wanted_types(ctx, CompositeType):
         yield {
             "user_defined_type_catalog": ctx.snapshot.database.name,
             "user_defined_type_schema": schema_name(ctx, composite.schema_id),

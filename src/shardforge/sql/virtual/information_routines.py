@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from typing import Final
 
@@ -14,7 +14,7 @@ from shardforge.sql.catalog.descriptors import Routine, Sequence, Table, View
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import INPUT_MODES, row_of
 from shardforge.sql.catalog.typenames import relations_named, routines_named
-from shardforge.sql.virtual.base import Record, reader_of, rows_of
+from shardforge.sql.virtual.base import Record, reader_of, rows_of, wanted_schemas
 from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
 from shardforge.sql.virtual.information_types import type_names
 from shardforge.sql.virtual.listings import schema_name
@@ -27,13 +27,20 @@ def _procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
     """(schema, row of pg_proc) of the routines of PostgreSQL, of the database's extensions, and of its users."""
     sources = {"": "pg_catalog", pgdata.INFORMATION_SCHEMA: INFORMATION}
     sources |= {extension.name: schema_name(ctx, extension.schema_id) for extension in ctx.snapshot.extensions}
-    for source, schema in sources.items():
-        for row in pgdata.procs(source):
-            yield schema, row
-    for row in pgdata.newer_procs_in(ctx.snapshot.database.postgresql_version):
-        yield "pg_catalog", row
-    for routine, _ in ctx.snapshot.routines:
+    built_in: list[tuple[str, Iterable[pgdata.ProcRow]]] = [
+        (schema, pgdata.procs(source)) for source, schema in sources.items()
+    ]
+    built_in.append(("pg_catalog", pgdata.newer_procs_in(ctx.snapshot.database.postgresql_version)))
+    for schema, rows in built_in:
+        if ctx.wanted is None or schema in ctx.wanted[1]:
+            yield from ((schema, row) for row in rows)
+    for routine in _wanted_routines(ctx):
         yield schema_name(ctx, routine.schema_id), row_of(routine, declared=True)
+
+
+def _wanted_routines(ctx: VirtualContext) -> Iterator[Routine]:
+    """The routines of users in the schemas that a query wants."""
+    return (routine for schema in wanted_schemas(ctx) for routine in ctx.snapshot.routines.of_schema(schema.id))
 
 
 def _named(ctx: VirtualContext, prefix: str, schema: str, name: str) -> Record:
@@ -108,7 +115,7 @@ def parameters(ctx: VirtualContext) -> Iterator[Record]:
 
 def _own(ctx: VirtualContext) -> Iterator[tuple[Routine, Record]]:
     """The routines of users, each with the columns that name it."""
-    for routine, _ in ctx.snapshot.routines:
+    for routine in _wanted_routines(ctx):
         yield routine, _identity(ctx, schema_name(ctx, routine.schema_id), routine.name, routine.id)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sql.catalog.narrowing import SCHEMA_COLUMNS
+from shardforge.sql.catalog.narrowing import FINDERS, SCHEMA_COLUMNS, lists_schemas
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.sql.virtual import kept_rows, virtual_tables
@@ -58,6 +58,9 @@ STATEMENTS = [
 QUESTIONS = [
     "SELECT column_name FROM information_schema.columns WHERE table_schema = '{s}'",
     "SELECT pg_get_ruledef(oid), obj_description(oid) FROM pg_rewrite WHERE ev_class = 'b'::regclass",
+    "SELECT routine_name FROM information_schema.routines WHERE routine_schema = '{s}'",
+    "SELECT domain_name FROM information_schema.domains WHERE domain_schema = '{s}'",
+    "SELECT stxname FROM pg_statistic_ext WHERE stxrelid = 'b'::regclass",
     "SELECT indexdef FROM pg_indexes WHERE schemaname = '{s}'",
     "SELECT n_live_tup FROM pg_stat_user_tables WHERE schemaname = current_schema()",
     "SELECT seq_scan, n_mod_since_analyze FROM pg_stat_all_tables WHERE relid = 'a'::regclass",
@@ -132,12 +135,15 @@ async def test_a_search_by_schema_finds_what_a_filter_passes() -> None:
     async with running_node() as node:
         session = session_of(node)
         await add_tenants(session, range(2))
+        await run(session, "CREATE FUNCTION f(i int) RETURNS int RETURN i")
         await run_script(session, "INSERT INTO a (v) VALUES (1); ANALYZE a; CREATE TEMPORARY TABLE a (i int UNIQUE)")
         searches = [("pg_class", "pg_table_is_visible(oid)"), ("pg_type", "pg_type_is_visible(oid)")]
         searches += [("pg_index", "pg_table_is_visible(indexrelid)"), ("pg_namespace", "nspname IN ('s1', 'x', NULL)")]
         for name, columns in SCHEMA_COLUMNS.items():
             types = {one.name: one.type_oid for one in virtual_tables()[15][tuple(name.split("."))].columns}
             searches += [(name, f"{one} = 's1'{'::regnamespace' * (types[one] == oids.OID)}") for one in columns]
+        for name in (name for name in FINDERS if name.startswith("information_schema")):
+            searches += [(name, f"{one} = 's1'") for one, finder in FINDERS[name].items() if lists_schemas(finder)]
         for table, condition in searches:
             passed = await run(session, f"SELECT count(*) FILTER (WHERE {condition}) FROM {table}")
             assert await run(session, f"SELECT count(*) FROM {table} WHERE {condition}") == passed != [(0,)], table
