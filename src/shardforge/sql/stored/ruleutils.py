@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, Final
 
-from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, is_composite
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
@@ -159,7 +159,7 @@ class _Printer:
             case tree.Case():
                 return self._case(e)
             case tree.Coalesce():
-                return f"COALESCE({self._list(e.args)})"
+                return f"COALESCE({', '.join(map(self._branch, e.args))})"
             case tree.MinMax():
                 return f"{'GREATEST' if e.greatest else 'LEAST'}({self._list(e.args)})"
             case tree.NullIf():
@@ -300,12 +300,17 @@ class _Printer:
         word = f" {e.op.upper()} "
         return f"({word.join(map(self.show, e.args))})"
 
+    def _branch(self, e: tree.Expression) -> str:
+        """One of several possible results. A NULL beside a whole row has no type, so that it fits a partition's row."""
+        is_null = isinstance(e, tree.Const) and e.value is None
+        return "NULL" if is_null and self._whole_rows and e.type in ROW_OIDS else self.show(e)
+
     def _case(self, e: tree.Case) -> str:
         margin = "    " * self._depth
         self._depth += 1
         lines = [f"\0{margin}CASE"]
-        lines += [f"{margin}    WHEN {self.show(w)} THEN {self.show(t)}" for w, t in e.whens]
-        other = f"NULL::{format_type(e.type)}" if e.otherwise is None else self.show(e.otherwise)
+        lines += [f"{margin}    WHEN {self.show(w)} THEN {self._branch(t)}" for w, t in e.whens]
+        other = self._branch(tree.Const(None, e.type) if e.otherwise is None else e.otherwise)
         lines += [f"{margin}    ELSE {other}", f"{margin}END"]
         self._depth -= 1
         return "\n".join(lines)

@@ -21,9 +21,12 @@ async def test_a_partition_checks_its_own_whole_row() -> None:
     async with running_node() as node:
         session = session_of(node)
         await run(session, "CREATE TABLE t (id int, CHECK (to_json(t.*)->>'id' <> '30')) PARTITION BY LIST (id)")
+        await run(session, "ALTER TABLE t ADD CONSTRAINT z CHECK (CASE WHEN id > 0 THEN t.* END IS NOT NULL)")
         await run(session, "CREATE TABLE part PARTITION OF t DEFAULT")
         assert (await failure(session, "INSERT INTO t VALUES (30)")).sqlstate == "23514"
-        [(text,)] = await run(
-            session, "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'part'::regclass"
+        assert (await failure(session, "INSERT INTO part VALUES (0)")).sqlstate == "23514"
+        [(text,), _] = await run(
+            session,
+            "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'part'::regclass ORDER BY conname",
         )
         assert "to_json(part.*)" in text

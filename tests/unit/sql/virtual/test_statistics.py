@@ -160,3 +160,17 @@ async def test_no_counter_of_a_statistics_view_is_null(version: int) -> None:
                 assert await run(session, f"SELECT * FROM {view} WHERE num_nulls({', '.join(counters)}) > 0") == [], (
                     view
                 )
+
+
+async def test_counters_are_the_same_whether_some_or_all_are_fetched() -> None:
+    async with pair() as both:
+        near, far = await both.connect_to_leader(), await both.connect()
+        for number in range(1, 7):  # more schemas than a statement asks for one by one
+            await near.execute(f"CREATE SCHEMA s{number}; CREATE TABLE s{number}.counted (i int)")
+            for client in (near, far):
+                await client.execute(f"INSERT INTO s{number}.counted SELECT generate_series(1, {number})")
+        view = "SELECT n_tup_ins FROM pg_stat_user_tables"
+        assert sorted(inserted for (inserted,) in await far.fetch(view)) == [2, 4, 6, 8, 10, 12]
+        assert (await far.fetchrow(f"{view} WHERE schemaname = 's3'"))[0] == 6
+        by_function = "SELECT pg_stat_get_tuples_inserted(oid) FROM pg_class WHERE relname = 'counted' ORDER BY 1"
+        assert [inserted for (inserted,) in await far.fetch(by_function)] == [2, 4, 6, 8, 10, 12]
