@@ -45,6 +45,13 @@ def proc_row(shared: Shared, oid: int) -> pgdata.ProcRow | None:
     return None if known is None else known.row
 
 
+def stored_parameters(shared: Shared, name: Sequence[str]) -> Sequence[int]:
+    """The types of the parameters of a routine that stored text names by its oid; none for any other name."""
+    stored_call = _STORED.fullmatch(".".join(name)) if len(name) > 1 else None
+    row = None if stored_call is None else proc_row(shared, int(stored_call[1]))
+    return () if row is None else row.proargtypes
+
+
 def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow]:
     """The database's own operators of that name in the schema that is named, or on the search path."""
     catalog: Any = scope.shared.catalog

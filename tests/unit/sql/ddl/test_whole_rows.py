@@ -30,3 +30,19 @@ async def test_a_partition_checks_its_own_whole_row() -> None:
             "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'part'::regclass ORDER BY conname",
         )
         assert "to_json(part.*)" in text
+
+
+async def test_a_copied_check_still_passes_its_row_to_a_function_of_the_first_table() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        for text in (
+            "CREATE TABLE t (id int, v int) PARTITION BY LIST (id)",
+            "CREATE FUNCTION is_small(t) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1.v < 10; END'",
+            "ALTER TABLE t ADD CHECK (is_small(t.*))",
+            "CREATE TABLE part PARTITION OF t DEFAULT; ALTER TABLE t DETACH PARTITION part",
+            "CREATE TABLE copied (extra int, LIKE t INCLUDING ALL)",
+        ):
+            await run_script(session, text)
+        for table in ("part", "copied"):
+            await run(session, f"INSERT INTO {table} (id, v) VALUES (11, 1)")
+            assert (await failure(session, f"INSERT INTO {table} (id, v) VALUES (1, 11)")).sqlstate == "23514"

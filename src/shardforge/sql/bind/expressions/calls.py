@@ -29,12 +29,12 @@ from shardforge.sql.bind.expressions.declared_domains import heeding_domain
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
-from shardforge.sql.bind.expressions.rows import fields_of
+from shardforge.sql.bind.expressions.rows import fields_of, relation_fields
 from shardforge.sql.bind.placement import check_set_returning
 from shardforge.sql.bind.query.sorting import require_order
-from shardforge.sql.bind.routines import resolve
+from shardforge.sql.bind.routines import resolve, stored_parameters
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
+from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param, RowExpr
 from shardforge.sql.bind.typenames import lookup_type, strings, type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
@@ -213,6 +213,22 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     return None
 
 
+def _fit_whole_rows(scope: Scope, name: Sequence[str], arguments: Arguments) -> None:
+    """Let a stored call take a whole row for that of another table, by the names of its columns.
+
+    A CHECK goes on calling its function in a table that LIKE has made, and in a partition that was detached.
+    """
+    for place, wanted in enumerate(stored_parameters(scope.shared, name)[: len(arguments.values)]):
+        row = arguments.values[place]
+        if isinstance(row, RowExpr) and row.whole and row.type != wanted:
+            fields = relation_fields(scope.shared, wanted)
+            if fields is not None and all(field[0] in row.names for field in fields):
+                names = tuple([field[0] for field in fields])
+                values = tuple([row.args[row.names.index(one)] for one in names])
+                arguments.values[place] = coerce_type(scope, RowExpr(values, names), wanted, -1, IMPLICIT)
+                arguments.types = tuple([value.type for value in arguments.values])
+
+
 @binds("FuncCall")
 def _bind_call(scope: Scope, node: Node) -> Expression:
     from shardforge.sql.bind.expressions.aggregates import bind_aggregate, bind_ordered_set
@@ -224,6 +240,8 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
         return bind_ordered_set(scope, node, name, location)
     over = node.get("over")
     arguments = bind_arguments(scope, node)
+    if len(name) > 1:
+        _fit_whole_rows(scope, name, arguments)
     plain = not ("over" in node or "agg_star" in node or "agg_distinct" in node)
     if plain and not node.get("agg_order") and not node.get("agg_filter"):
         other = _as_cast(scope, name, arguments, location) or _as_field(scope, name, arguments)
