@@ -23,6 +23,7 @@ from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.messages import MadeFile, Packed, PagesRequest, Renumbered, RestoreRequest
+from shardforge.sql.bulk.restored_pages import Marks
 from shardforge.sql.bulk.sources import linked
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.txn.bulk.ingest import moment, repeated
@@ -174,7 +175,11 @@ class FilePages:
 class FileLanding:
     """Stores the pages of restores as sorted files."""
 
-    def __init__(self, coordinator: Coordinator, workers: Workers) -> None:
+    def __init__(
+        self, coordinator: Coordinator, workers: Workers, announce: Callable[[Marks], Awaitable[None]]
+    ) -> None:
+        """`announce` tells the controller which rows are to come."""
+        self._announce = announce
         self._coordinator = coordinator
         self._workers = workers
         self._waiting = _Waiting()
@@ -192,16 +197,20 @@ class FileLanding:
         may_get_worker = self._turn.locked() or self._waiting.has(attempt) or self._workers.available
         return size > small or (came > small and may_get_worker)
 
-    async def write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
+    async def write(
+        self, attempt: int, plan: Plan, data: bytes, ahead: Marks, check: Callable[[], Awaitable[None]]
+    ) -> int:
         """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
         try:
-            return await self._write(attempt, plan, data, check)
+            return await self._write(attempt, plan, data, ahead, check)
         except StorageError as error:
             if error.sqlstate not in _OF_THIS_NODE:
                 raise
             raise NetworkError(error.message, "08006") from error  # the page is sent again, perhaps to another node
 
-    async def _write(self, attempt: int, plan: Plan, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
+    async def _write(
+        self, attempt: int, plan: Plan, data: bytes, ahead: Marks, check: Callable[[], Awaitable[None]]
+    ) -> int:
         async with self._turn:
             kept = self._waiting.take(attempt)
             if kept is None and not self._workers.available:
@@ -211,11 +220,20 @@ class FileLanding:
             async def store() -> int:
                 if kept is None:
                     await work.begin(RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain))
+                await self._make_room(ahead)
                 return await self._store(work, data, check)
 
             count = await undone_by(store(), work.close)
             await self._waiting.keep(attempt, work)
         return count
+
+    async def _make_room(self, ahead: Marks) -> None:
+        """Have the page's shard cut before it is filled. A later split would rewrite all its files."""
+        try:
+            if len(ahead) > 1:
+                await self._announce(ahead)
+        except DatabaseError as error:
+            log.debug("the rows of a restore are not announced: %s", error)
 
     async def _store(self, work: Work, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
         taken: Renumbered = await work.call("take", data, kind=Renumbered)

@@ -22,7 +22,7 @@ import msgspec
 
 from shardforge.backup.archive import Run
 from shardforge.backup.blocks import Block
-from shardforge.sql.bulk.restored_pages import unpacked, unpacked_size
+from shardforge.sql.bulk.restored_pages import Marks, unpacked, unpacked_size
 from shardforge.storage import mvcc
 
 Source = AsyncGenerator[tuple[Block, bytes], None]
@@ -31,6 +31,8 @@ Page = list[list[memoryview]]
 
 _LONG_LIST: Final = b"\xdd"
 """In MessagePack, a length of four bytes follows this mark."""
+_MARK_STEP: Final = 8
+"""The distance between two marks is about one in this many of their distance from the page."""
 
 _decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
@@ -66,6 +68,24 @@ async def pages_of(
     finally:
         for source in sources:
             await source.aclose()
+
+
+class Outlook:
+    """Tells where the rest of a backup lies, so that shards are cut before they are filled."""
+
+    def __init__(self, blocks: Sequence[Block]) -> None:
+        self._keys = [mvcc.key_of(block.last) for block in blocks]
+        self._sums = list(accumulate((block.length for block in blocks), initial=0))
+
+    def after(self, key: bytes) -> Marks:
+        """The key and ever sparser ones behind it, as `Blocks.ahead` has them."""
+        first = place = bisect_right(self._keys, key)
+        marks = [(key, 0)]
+        while place < len(self._keys):
+            before, place = place, min(place + 1 + (place - first) // _MARK_STEP, len(self._keys))
+            if self._keys[place - 1] > marks[-1][0]:
+                marks.append((self._keys[place - 1], self._sums[place] - self._sums[before]))
+        return marks
 
 
 class _Opened:

@@ -40,7 +40,7 @@ from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
-from shardforge.sql.bulk.restored_pages import new_rows, rows_of, size_of
+from shardforge.sql.bulk.restored_pages import new_marks, new_rows, rows_of, size_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
@@ -118,8 +118,9 @@ class LocalCluster:
         self._history = instance.store.history
         self._protected = instance.store.protected_timestamps
         assert instance.workers is not None, "a member has workers"
+        assert instance.announce_rows is not None, "a member knows the controller"
         self._pages = FilePages(self._coordinator, self._history, instance.workers)
-        self._landing = FileLanding(self._coordinator, instance.workers)
+        self._landing = FileLanding(self._coordinator, instance.workers, instance.announce_rows)
         self._plans: dict[str, _Planned] = {}
         self._noted_ns: dict[str, int] = {}
 
@@ -220,7 +221,8 @@ class LocalCluster:
                 raise _no_restore()
 
         if self._landing.takes(planned.attempt, size_of(data)):
-            return await self._landing.write(planned.attempt, planned.plan, data, check)
+            ahead = new_marks(data, planned.keys)
+            return await self._landing.write(planned.attempt, planned.plan, data, ahead, check)
         writes = new_rows(data, planned.keys)
 
         async def store() -> None:

@@ -76,7 +76,7 @@ async def restore(
     name = _name(archive, state, wanted)
     landing = await patient(lambda: cluster.begin_restore(name, _encode(catalog), wanted))
     total = 0
-    gauge = Gauge(progress, 3 * state.size_bytes)
+    gauge = Gauge(progress, state.size_bytes * (1 if landing.takes_blocks else 3))  # rows travel without compression
     position = landing.position
     sending: deque[tuple[bytes, int, asyncio.Task[int]]] = deque()
 

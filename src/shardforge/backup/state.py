@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from shardforge.backup.archive import Archive, Backup, File, chain, moments, timeline_of
 from shardforge.backup.blocks import Block
-from shardforge.backup.cutting import Source, pages_of
+from shardforge.backup.cutting import Outlook, Source, pages_of
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
@@ -92,10 +92,12 @@ class State:
         self, spans: Sequence[Bounds], behind: bytes, page_bytes: int
     ) -> AsyncGenerator[tuple[Blocks, bytes], None]:
         """The same rows as pages of about that size, each with its last key. They may have rows outside the spans."""
-        sources = [run.packed(_left(spans, behind)) for run in self._runs]
+        wanted = [await run.wanted(_left(spans, behind)) for run in self._runs]
+        sources = [run.packed(blocks) for run, blocks in zip(self._runs, wanted, strict=True)]
+        outlook = Outlook([block for _, block in wanted[0]])
         async with aclosing(pages_of(sources, self._archive.run, behind, page_bytes)) as pages:
             async for page, high in pages:
-                yield Blocks(self.at, page), high
+                yield Blocks(self.at, page, outlook.after(high)), high
 
 
 def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
@@ -174,7 +176,7 @@ class _Run:
             self._indexes[name] = (await self._archive.index(name, file.size)).blocks
         return name, self._indexes[name]
 
-    async def _wanted(self, spans: Sequence[Bounds]) -> list[tuple[str, Block]]:
+    async def wanted(self, spans: Sequence[Bounds]) -> list[tuple[str, Block]]:
         """The blocks that may have keys of the spans, each with its file."""
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
@@ -207,16 +209,16 @@ class _Run:
             for task in coming:
                 task.cancel()
 
-    async def packed(self, spans: Sequence[Bounds]) -> Source:
-        """Yield the blocks that may have keys of the spans, as they are compressed."""
-        async with aclosing(self._fetched(await self._wanted(spans), self._archive.packed)) as blocks:
+    async def packed(self, wanted: Sequence[tuple[str, Block]]) -> Source:
+        """Yield some blocks as they are compressed."""
+        async with aclosing(self._fetched(wanted, self._archive.packed)) as blocks:
             async for found in blocks:
                 yield found
 
     async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
         """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
         done = b""
-        async with aclosing(self._fetched(await self._wanted(spans), self._archive.pairs)) as blocks:
+        async with aclosing(self._fetched(await self.wanted(spans), self._archive.pairs)) as blocks:
             async for _, pairs in blocks:
                 for start in range(0, len(pairs), PAIRS_A_TURN):
                     newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], 1, self._at, done)

@@ -28,6 +28,9 @@ FAR = 0.35
 ROWS_SHARE = 0.1
 """A table whose rows get less of its requests is busy in its indexes, so these may be cut whatever the rows do."""
 CANDIDATES = 512
+AHEAD_SHARE = 0.6
+"""A shard that is cut before its rows come is to be this full with them. Their size is only an estimate."""
+FULL_SHARE = 0.9
 
 
 class Candidate(NamedTuple):
@@ -101,6 +104,21 @@ def choose(candidates: Sequence[Candidate], total: int, start: bytes, end: bytes
     ]
     best = min(together or inside, key=off, default=None)
     return None if best is None else best.at
+
+
+def before_filling(marks: Sequence[tuple[bytes, int]], start: bytes, end: bytes, limit: int) -> bytes | None:
+    """The boundary for a shard that is about to get more than `limit` bytes; None: they fit.
+
+    `marks` are keys in the order in which they will come, each with the bytes from the first one up to it.
+    """
+    inside = []
+    for (below, _), (above, size) in pairwise(marks):
+        if not below < above < end:
+            break
+        inside.append(Candidate(boundary(below, above), size))
+    if not inside or inside[-1].below <= FULL_SHARE * limit:
+        return None
+    return choose(inside, int(2 * AHEAD_SHARE * limit), start, end)
 
 
 def halving(sample: Sequence[bytes], start: bytes, end: bytes) -> bytes | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -94,6 +94,7 @@ class Incarnation:
         set_log_level: Callable[[str], None],
         started_us: int,
         budget: Budget,
+        announce_rows: Callable[[list[tuple[bytes, int]]], Awaitable[None]],
         machine: NodeId | None,
         further: Callable[[], Collection[NodeId]],
     ) -> Incarnation:
@@ -131,6 +132,7 @@ class Incarnation:
             spill=spill,
             budget=budget,
             workers=workers,
+            announce_rows=announce_rows,
             upstreams=upstreams,
             logs=Logs(host, blocking),
         )

@@ -24,6 +24,7 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
+from shardforge.node.controller.splits import ANNOUNCE
 from shardforge.node.controller.supervisor import Founders, Supervisor
 from shardforge.node.incarnation import Incarnation
 from shardforge.node.keyring import Keyring
@@ -121,6 +122,7 @@ class Lifecycle:
             logs.set_level,
             started_us,
             self.budget,
+            partial(peering.calls.to_controller, ANNOUNCE),
             machine,
             lambda: [node for node, first in peering.book.machines.items() if first == services.host.node],
         )
@@ -136,6 +138,7 @@ class Lifecycle:
         self._settings = settings
         self._founders = founders
         self._keyring = keyring
+        peering.calls.serve(ANNOUNCE, self._on_announce)
         self._leaders = ShardLeaders(services, peering.calls, blocking)
         self._supervisor: Supervisor | None = None
         self._task: asyncio.Task[None] | None = None
@@ -147,6 +150,10 @@ class Lifecycle:
     def controller(self) -> ClusterController | None:
         """The cluster's controller, while this node leads the meta shard."""
         return None if self._supervisor is None else self._supervisor.controller
+
+    async def _on_announce(self, marks: list[tuple[bytes, int]]) -> None:
+        if self.controller is not None:
+            await self.controller.splitting.announce(marks)
 
     def start(self) -> None:
         """Begin to lead shards, and to join. The host has been started."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import pytest
@@ -16,12 +17,13 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.state import State
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
+from shardforge.node.controller.shard_map import ShardMap
 from shardforge.rpc.retry import Backoff
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk.restored_pages import Blocks, rows_of, size_of
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage import mvcc
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import MEMORY, run, running_node, session_of
 
 T = TypeVar("T")
 BACK = Selection("shardforge", "t", "back")
@@ -184,3 +186,31 @@ async def test_a_restore_waits_for_a_worker_instead_of_taking_one_too_many(monke
         assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 120
         assert set(refusals) == {"53400"}
         assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+async def test_shards_are_cut_before_a_restore_fills_them(monkeypatch: pytest.MonkeyPatch, sharding: str) -> None:
+    limit, archive, moved, split = 200_000, memory_archive(), [], ShardMap.split
+    digest = "SELECT count(*), md5(string_agg(v, '' ORDER BY id)) FROM t"
+    monkeypatch.setattr(by_workers, "PAGE_BYTES", 10_000)
+    monkeypatch.setattr(recovery, "BLOCKS_BYTES", 15_000)
+    async with running_node(replace(MEMORY, sharding=replace(MEMORY.sharding, strategy=sharding))) as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+        text = "SELECT string_agg(md5(g || ' ' || n), '') FROM generate_series(1, 30) n"
+        await run(session, f"INSERT INTO t SELECT g, ({text}) FROM generate_series(1, 600) g")
+        await creation.create(LocalCluster(node.instance), archive)
+        expected = await run(session, digest)
+
+    async def noted(self: ShardMap, shard: Any, at: bytes, *, sticky: bool) -> Any:
+        moved.append(node.host.find(shard).machine.size_bytes)
+        return await split(self, shard, at, sticky=sticky)
+
+    monkeypatch.setattr(ShardMap, "split", noted)
+    async with running_node(replace(MEMORY, sharding=replace(MEMORY.sharding, max_shard_size=limit))) as node:
+        await recovery.restore(LocalCluster(node.instance), archive)
+        assert 3 <= len(moved) <= 6
+        assert max(moved) < limit / 4
+        assert max(replica.machine.size_bytes for replica in node.host.live) < limit
+        assert await run(session_of(node), digest) == expected

@@ -2,6 +2,7 @@
 
 A shard that passes `sharding.max_shard_size` is split where its bytes halve. One that stays overloaded (`cluster.work`)
 is split where its requests halve, so that different processes can lead the halves. `shard_map` makes the cut.
+A restore announces its rows, so their shard is cut while it is empty, and no file has to be rewritten.
 Every node that holds the shard gets the new one too, so each of them needs room for its files.
 """
 
@@ -13,14 +14,17 @@ from typing import TYPE_CHECKING
 
 from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.placement import ShardState
+from shardforge.cluster.splitpoint import before_filling
 from shardforge.cluster.work import overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import CUT, HALVE, SURVEY
 from shardforge.ports import Clock
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.shard.host.rest import Lull
 from shardforge.storage.open_files import no_room
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -39,6 +43,11 @@ BUSY_TICKS = 4
 """A shard is split after it has been overloaded for this many rounds. Each calm round takes one off."""
 FIRST_BUSY_TICKS = 15
 """A cluster's only shard waits for this many: a burst is not worth commits over several shards from then on."""
+AHEAD_AGAIN_SECONDS = 60.0
+"""How long a restore goes on without such cuts after one has failed. Each attempt may hold it up for seconds."""
+
+ANNOUNCE = Method("shard.announce", list[tuple[bytes, int]], NOTHING, CUT.seconds, ClusterVersion.V0_5)
+"""Rows are about to come. See `before_filling`."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -55,6 +64,7 @@ class ShardSplitter:
         self._rests: dict[ShardId, float] = {}
         self._futile: dict[ShardId, int] = {}
         """The sizes at which shards were surveyed in vain: one row is all that they hold, or most was removed."""
+        self._ahead_not_before = 0.0
 
     @property
     def shards(self) -> list[ShardId]:
@@ -118,6 +128,20 @@ class ShardSplitter:
         del self._busy[shard.id]
         if at := await self._map.ask(shard.id, HALVE, shard.id):
             await self._split(shard.id, at, why=f" for its load, {shard.load:.0f} requests a second")
+
+    async def announce(self, marks: Sequence[tuple[bytes, int]]) -> None:
+        """Cut the shard that the next rows go to, if they would overfill it. They do not depend on that."""
+        first = marks[0][0] if marks else b""
+        shard = next((one for one in self._map.shards if one.span.start <= first < one.span.end), None)
+        if shard is None or shard.id == META_SHARD or self._controller.now() < self._ahead_not_before:
+            return
+        at = before_filling(marks, *shard.span.bounds, self._controller.config.sharding.max_shard_size)
+        try:
+            if at is not None:
+                await self._split(shard.id, at)
+        except DatabaseError as error:
+            self._ahead_not_before = self._controller.now() + AHEAD_AGAIN_SECONDS
+            log.info("shard %d is not split before its rows come: %s", shard.id, error)
 
     async def split(self, shard: ShardId, at: bytes | None) -> ShardId:
         """Split a shard by hand, at a key or where it balances; the new shard. Raises QueryError, ConsensusError.

@@ -17,7 +17,12 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 
 _VERSION_BYTES_MIN: Final = 10
+_STORED_A_COMPRESSED: Final = 2
+"""A shard's files take about this many bytes for each byte of a backup."""
 _key: Final = itemgetter(0)
+
+Marks = list[tuple[bytes, int]]
+_Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 
 
 class Blocks(msgspec.Struct, frozen=True):
@@ -29,6 +34,8 @@ class Blocks(msgspec.Struct, frozen=True):
 
     A block is a list of versions in MessagePack, which may be compressed.
     """
+    ahead: Annotated[list[tuple[bytes, _Size]], msgspec.Meta(max_length=1000)] = []
+    """The page's last key and some later ones, each with the compressed bytes since the one before."""
 
 
 _decode_page: Final = msgspec.msgpack.Decoder(list[Pair] | Blocks).decode
@@ -49,6 +56,14 @@ def _reading() -> Iterator[None]:
         yield
     except (msgspec.MsgspecError, FrameError, RecursionError) as error:
         raise _unreadable(error) from error
+
+
+@contextmanager
+def _fitting() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # the codecs of all types trust what they read
+        raise _unreadable("one of them does not fit its table") from error
 
 
 def unpacked(block: memoryview) -> memoryview:
@@ -72,6 +87,24 @@ def size_of(data: bytes) -> int:
     return sum(unpacked_size(block) for blocks in page.backups for block in blocks)
 
 
+def new_marks(data: bytes, keys: Keys) -> Marks:
+    """The new keys that a page announces, each with the stored bytes from the first one on. Raises NetworkError 08P01.
+
+    The marks are a sample: where one is of another table, so are most rows before it.
+    """
+    with _reading():
+        page: list[msgspec.Raw] | Blocks = _decode_form(data)
+    found: Marks = []
+    total = 0
+    for old, size in [] if isinstance(page, list) else page.ahead:
+        with _fitting():
+            key = keys.key(old)
+        if key is not None:
+            total += _STORED_A_COMPRESSED * size if found else 0
+            found.append((key, total))
+    return found
+
+
 def rows_of(data: bytes) -> dict[bytes, bytes]:
     """The rows of a page of either form, nearly in the order of their keys. Raises NetworkError 08P01."""
     with _reading():
@@ -91,10 +124,8 @@ def rows_of(data: bytes) -> dict[bytes, bytes]:
 def new_rows(data: bytes, keys: Keys) -> list[Pair]:
     """The rows of a page with their new numbers, in order. Raises NetworkError 08P01."""
     rows = rows_of(data)
-    try:
+    with _fitting():
         found = keys(rows.items())
-    except Exception as error:  # the codecs of all types trust what they read
-        raise _unreadable("one of them does not fit its table") from error
     found.sort(key=_key)
     if any(map(bytes.startswith, map(_key, found[1:]), map(_key, found))):
         raise _unreadable("one key is the beginning of another")  # their versions would be out of order

@@ -107,6 +107,8 @@ class Instance:
     """The vector indexes."""
     workers: Workers | None = None
     """The worker processes for bulk work."""
+    announce_rows: Callable[[list[tuple[bytes, int]]], Awaitable[None]] | None = None
+    """Tells the controller of rows that are to come: some of their keys, each with the bytes up to it."""
     renewer: Renewer | None = None
     """The background work on statistics."""
     upstreams: Upstreams | None = None

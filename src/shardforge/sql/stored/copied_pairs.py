@@ -120,6 +120,12 @@ class Keys:
             found.append((changed, new_row + value[len(old_row) :]))
         return found
 
+    def key(self, old: bytes) -> bytes | None:
+        """The new key of one pair; None if it is of another table."""
+        at = self._at(old, self._shard_keys) if old[:1] == b"g" else _PLACE_AT.get(old[:1], -1)
+        index = self._indexes.get(old[at : at + 8]) if at > 0 else None
+        return None if index is None else old[:at] + index.place + old[at + 8 :]
+
     def _heads(self, key: bytes, shard_key: Sequence[int]) -> tuple[bytes, bytes]:
         """A row's key up to the end of its place: as it was, and as it is to be."""
         at = _PLACE_AT.get(key[:1]) or self._at(key, (shard_key,))
