@@ -85,7 +85,7 @@ COMPILED: Final = {
     "sql.statistics": "changes",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",
-    "storage": "gaps mvcc neighbours newest_cache tally version_scan",
+    "storage": "change_notes gaps mvcc neighbours newest_cache tally version_scan",
     "storage.rocksdb": "engine memory mirror reader snapshot walk",
     "storage.rows": "fields key_columns packing rowcodec",
     "storage.wal": "format index log",

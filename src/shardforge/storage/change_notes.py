@@ -91,6 +91,11 @@ class ChangeNotes:
 
     # ---- writing ---------------------------------------------------------------------------------
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether the engine is known to have notes, so that `may_begin` does not matter."""
+        return self._head is not None
+
     def writes(self, versions: Sequence[Version], stretches: Sequence[Stretch], may_begin: bool) -> list[Write]:
         """Return the writes that belong into the batch of these versions. Call `written` if the engine takes them.
 

@@ -28,6 +28,7 @@ def read(engine: MemoryEngine, notes: ChangeNotes, after: int, moment: int) -> l
     return list(pairs_within(engine, notes.changed_spans(after, (moment,)), b"v", b"w"))
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("seed", range(6))
 def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     for name, value in {"NOTES_MAX": 4, "PAGE_BYTES": 200, "PAGES_MAX": 5, "KEYS_MAX": 6, "KEY_BYTES": 16}.items():
@@ -63,6 +64,7 @@ def test_one_change_reads_one_row(rows: int) -> None:
     assert len(read(engine, ChangeNotes(engine), 5, 6)) == 2
 
 
+@pytest.mark.interpreted
 def test_the_notes_take_a_bounded_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_notes, "NOTES_MAX", 4)
     monkeypatch.setattr(change_notes, "PAGES_MAX", 3)

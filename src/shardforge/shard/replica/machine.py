@@ -270,7 +270,7 @@ class StateMachine:
     def _batch(self, application: Application, index: int) -> list[Write]:
         """Return the finished batch, with the note of its changed keys."""
         writes = application.finish(index)
-        may_begin = self._gate.allows(ClusterVersion.V0_5)
+        may_begin = self.notes.has_begun or self._gate.allows(ClusterVersion.V0_5)
         for write in self.notes.writes(application.versions, application.stretches, may_begin):
             writes.insert(1, write)  # before any large value, as `finish` explains
         return writes

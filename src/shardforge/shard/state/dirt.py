@@ -25,6 +25,7 @@ PREFIX_BYTES: Final = 64
 EVERYTHING: Final = (b"",)
 """The prefixes of a shard of which nothing is known."""
 
+_LATEST_MAX: Final = 32
 _UNCUT: Final = bytes([PREFIX_BYTES]) * 256
 _NONE: Final[frozenset[bytes]] = frozenset()
 
@@ -33,16 +34,29 @@ class Dirt:
     """One shard's dirty prefixes. An instance never changes, so an entry that is not written leaves no trace."""
 
     def __init__(
-        self, number: int, older: frozenset[bytes], recent: frozenset[bytes], lengths: bytes, is_wide: bool
+        self,
+        number: int,
+        older: frozenset[bytes],
+        settled: frozenset[bytes],
+        lengths: bytes,
+        is_wide: bool,
+        latest: frozenset[bytes] = _NONE,
     ) -> None:
         self.number = number
         """The number of the recent generation. With 0 the shard notes nothing yet, and all of it counts as dirty."""
         self.older = older
-        self.recent = recent
+        self._settled = settled
+        self._latest = latest
+        """The few newest of the recent prefixes. They are kept apart, so that another one does not copy all."""
         self.lengths = lengths
         """The length of new prefixes, by their first byte. Each kind of key has its own, as their layouts differ."""
         self.is_wide = is_wide
         """Whether the recent prefixes may stand for many more keys than their number."""
+
+    @property
+    def recent(self) -> frozenset[bytes]:
+        """The prefixes of the recent generation."""
+        return self._settled | self._latest
 
     def prefixes(self) -> list[bytes]:
         """The prefixes of both generations, in order."""
@@ -64,9 +78,10 @@ class Dirt:
     def after_writes(self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write]) -> Dirt:
         """Return the dirt after these writes. What the engine must store of the change is added to `batch`."""
         if self.number:
-            lengths, recent = self.lengths, self.recent
+            lengths, settled, latest = self.lengths, self._settled, self._latest
             for key, _ in writes:
-                if key[: lengths[key[0]]] not in recent:
+                prefix = key[: lengths[key[0]]]
+                if prefix not in settled and prefix not in latest:
                     return self._with([write[0] for write in writes], False, batch)
         return self
 
@@ -76,16 +91,19 @@ class Dirt:
 
     def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write]) -> Dirt:
         lengths = self.lengths
-        new = _cut(prefixes, lengths) - self.recent
-        recent = self.recent | new
-        if len(recent) > PREFIXES_MAX:
-            recent, lengths = _halved(recent, lengths)
-            new, are_wide = recent - self.recent, True
-            batch += _stored(self.number, self.recent - recent, None)
+        new = _cut(prefixes, lengths) - self._settled - self._latest
+        settled, latest = self._settled, self._latest | new
+        if len(settled) + len(latest) > PREFIXES_MAX:
+            before = self.recent
+            settled, lengths = _halved(settled | latest, lengths)
+            new, latest, are_wide = settled - before, _NONE, True
+            batch += _stored(self.number, before - settled, None)
+        elif len(latest) > _LATEST_MAX:
+            settled, latest = settled | latest, _NONE
         if are_wide:
             batch.append(_header(self.number, lengths, True))
         batch += _stored(self.number, new, b"")
-        return Dirt(self.number, self.older, recent, lengths, self.is_wide or are_wide)
+        return Dirt(self.number, self.older, settled, lengths, self.is_wide or are_wide, latest)
 
     def aged(self, clean: bool, batch: list[Write]) -> Dirt:
         """Return the dirt without its older generation, or without both if `clean`, and add the change to `batch`."""
