@@ -210,9 +210,33 @@ async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: T
             await run(session, f"INSERT INTO t SELECT generate_series({value}, {value + 19})")
 
     monkeypatch.setattr(digests, "WORKER_BYTES", 0)
+    monkeypatch.setattr(digests, "PAUSE_SECONDS_MAX", 60.0)
     monkeypatch.setattr(Workers, "take", take_late)
     monkeypatch.setattr(digests, "on_threads", AsyncMock(side_effect=AssertionError("pairs are read in the node")))
     writer = asyncio.create_task(load())
     found = await verified(three, 1)
     await cancel_all([writer])
+    assert (found["equal"], found["complete"]) == (True, True), found
+
+
+@given_by(on_three)
+async def test_writes_do_not_wait_for_a_checkpoint_that_takes_long(three: Three, *, monkeypatch):
+    session = session_of(await three.controller())
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
+    take, begun, written = Workers.take, asyncio.Event(), asyncio.Event()
+
+    async def take_late(workers: Workers) -> Work:
+        begun.set()
+        await written.wait()
+        return await take(workers)
+
+    monkeypatch.setattr(digests, "WORKER_BYTES", 0)
+    monkeypatch.setattr(digests, "PAUSE_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(Workers, "take", take_late)
+    verifying = asyncio.create_task(verified(three, 1))
+    await begun.wait()
+    async with asyncio.timeout(20):
+        await run(session, "INSERT INTO t VALUES (1)")
+    written.set()
+    found = await verifying
     assert (found["equal"], found["complete"]) == (True, True), found

@@ -22,7 +22,7 @@ from msgspec.structs import asdict
 from shardforge.cluster.goal import nodes_of
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.digests import begin_in_worker, digest_of, is_for_worker
+from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead, is_for_worker
 from shardforge.ports import Blocking
 from shardforge.rpc.calls import NOTHING, Calls, Method, R
 from shardforge.shard.host.host import Host
@@ -30,7 +30,6 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Snapshot
-from shardforge.storage.files import off_loop
 from shardforge.versions import ClusterVersion
 
 VERIFY_SECONDS = 300.0
@@ -141,7 +140,7 @@ class Verification:
     async def _prepare(self, shard: ShardId) -> None:
         replica, workers = self._host.find(shard), self._workers()
         if replica is not None and workers is not None and is_for_worker(replica.machine, workers):
-            await off_loop(self._blocking, replica.machine.engine.flush, "flush a shard")
+            await flush_ahead(replica.machine, self._blocking)
 
     async def _watch(self, wanted: Watch, *, is_old: bool) -> None:
         replica = self._host.find(wanted.shard)

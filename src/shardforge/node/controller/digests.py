@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Protocol
 
@@ -27,6 +27,11 @@ STRETCH_BYTES = 1 << 20
 """The bytes that are digested at a time on a thread."""
 WORKER_BYTES = 4 << 20
 """A thread has digested a smaller replica before a worker has begun."""
+PAUSE_SECONDS_MAX = 0.4
+"""Entries wait so long at most for a checkpoint. Then they go on, and a thread digests the kept state."""
+FLUSHES_MAX = 3
+UNFLUSHED_BYTES = 1 << 20
+"""A checkpoint writes so much in a moment."""
 _START, _END = b"", b"\xff"
 
 log = logging.getLogger("shardforge.cluster")
@@ -83,25 +88,41 @@ def is_for_worker(machine: StateMachine, workers: Workers) -> bool:
     return workers.available and machine.size_bytes >= WORKER_BYTES
 
 
+async def flush_ahead(machine: StateMachine, blocking: Blocking) -> None:
+    """Write the memtables, so that entries need not wait while the checkpoint does that.
+
+    Each flush is shorter than the last, as it has only what was written meanwhile. Raises DatabaseError.
+    """
+    for _ in range(FLUSHES_MAX):
+        await off_loop(blocking, machine.engine.flush, "flush a shard")
+        if machine.statistics().get("memtable_bytes", 0) <= UNFLUSHED_BYTES:
+            return
+
+
 def begin_in_worker(machine: StateMachine, workers: Workers) -> asyncio.Task[Summary | None]:
     """Have a worker digest the present state. The task gives None if that has failed.
 
-    Call it between two entries. The next one waits until the checkpoint is made.
+    Call it between two entries. The next one waits until the checkpoint is made, or for `PAUSE_SECONDS_MAX`.
     """
-    linked: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    task = asyncio.create_task(_in_worker(machine, machine.applied, workers, partial(settle, linked, None)))
-    task.add_done_callback(lambda _: settle(linked, None))
-    machine.pause_until(linked)
+    loop = asyncio.get_running_loop()
+    pause: asyncio.Future[None] = loop.create_future()
+    task = asyncio.create_task(_in_worker(machine, machine.applied, workers, pause))
+    task.add_done_callback(lambda _: settle(pause, None))
+    loop.call_later(PAUSE_SECONDS_MAX, settle, pause, None)
+    machine.pause_until(pause)
     return task
 
 
-async def _in_worker(machine: StateMachine, index: int, workers: Workers, linked: Callable[[], None]) -> Summary | None:
+async def _in_worker(
+    machine: StateMachine, index: int, workers: Workers, pause: asyncio.Future[None]
+) -> Summary | None:
     try:
         async with await workers.take() as work:
             path = work.folder / "copy"
             await off_loop(work.blocking, partial(machine.engine.checkpoint, path), "read a shard")
-            is_that_state = machine.applied == index and not machine.installing
-            linked()
+            is_still = not pause.done() or machine.log.last_index == index  # or an entry may be written in part
+            is_that_state = is_still and machine.applied == index and not machine.installing
+            settle(pause, None)
             if not is_that_state:
                 return None
             await work.begin(DigestRequest(str(path)))
