@@ -9,9 +9,11 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.shard.leader import garbage
+from shardforge.shard.leader.dirt_watch import DirtWatch
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.sweep import Sweep
 from shardforge.shard.state import dirt
+from shardforge.shard.state.command import Outcome
 from shardforge.storage import mvcc
 from shardforge.txn.writes import WriteMemory
 from tests.sim.scenes import Cluster, run_scene, until
@@ -246,6 +248,21 @@ def test_spans_are_not_forgotten_before_their_garbage_is_collected(looked, monke
 
     if broken:
         monkeypatch.setattr(garbage.GarbageCollector, "_has_left", lambda *_: False)
+    play(scene)
+
+
+def test_spans_stay_dirty_when_the_outcome_of_an_age_is_unknown(looked, monkeypatch):
+    """A repair that skips an `Age` cannot tell whether it was applied."""
+
+    async def scene(cluster, client):
+        await client.run("UPDATE t SET n = 1")
+        await asyncio.sleep(RETENTION / 2)
+        await cluster.restart(1)
+        await asyncio.sleep(3 * RETENTION)
+        assert versions(cluster) == ROWS
+
+    aged = DirtWatch._aged
+    monkeypatch.setattr(DirtWatch, "_aged", lambda *given: aged(*given[:-1], Outcome.UNKNOWN))
     play(scene)
 
 

@@ -58,11 +58,11 @@ class DirtWatch:
         """Drop the older generation, which the caller knows to be clean."""
         leader, dirt = self._leader, self._leader.machine.dirt
         self._ordered, self._aged_us = True, now_us
-        leader.propose(Age(dirt.number), partial(self._aged, dirt.is_wide))
+        leader.propose(Age(dirt.number), partial(self._aged, dirt.number, dirt.is_wide))
 
-    def _aged(self, was_wide: bool, outcome: Outcome) -> None:
+    def _aged(self, follows: int, was_wide: bool, _outcome: Outcome) -> None:
         self._ordered = False
-        if outcome is Outcome.APPLIED:
-            leader = self._leader
+        leader = self._leader
+        if leader.machine.dirt.number != follows:  # a repair may skip the entry, and then does not know its outcome
             pending = [commit.timestamp for commit in leader.pending.commits.values()]
             self._older_until, self._older_is_wide = max([leader.oracle.last, *pending]), was_wide
