@@ -1,6 +1,6 @@
 """Reads the versions or intents of many keys that lie side by side, by steps of one iterator (`mvcc`). PURE.
 
-Large transactions need them so. Both functions give way where they meet something slow, and their callers then seek.
+Large transactions need them so. The functions give way where they meet something slow, and their callers then seek.
 """
 
 from __future__ import annotations
@@ -16,15 +16,27 @@ STEPS_BEFORE_SEEK: Final = 4
 """A seek costs as much as this many steps."""
 
 
-def newest_rows(engine: Engine, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
-    """The timestamp and the value of each key's newest version. Keys that follow each other need no seek.
+def newest_rows(engine: Engine, keys: Sequence[bytes], size: int) -> list[tuple[int, bytes]]:
+    """Return the timestamp and the value of the newest version of the first keys.
 
-    None: a key has no row, a value is large, or many removed keys are in the way.
+    It stops after `size` bytes, and before a key without a row, a large value or many removed keys.
     """
+    values: list[bytes] = []
+    return list(zip(_newest(engine, keys, values, size), values, strict=True))
+
+
+def newest_times(engine: Engine, keys: Sequence[bytes]) -> list[int] | None:
+    """Return the timestamp of each key's newest version. None: one has no row, or many removed keys are in the way."""
+    found = _newest(engine, keys, None, 1)
+    return found if len(found) == len(keys) else None
+
+
+def _newest(engine: Engine, keys: Sequence[bytes], values: list[bytes] | None, size: int) -> list[int]:
+    """The timestamps of the first keys' rows, whose values go to `values`. Keys that follow each other need no seek."""
     end = mvcc.history_span(b"", max(keys) + b"\x00")[1]
     walk = engine.walk(end)
     key_here, value_here, step = walk.key, walk.value, walk.next
-    found: list[tuple[int, bytes]] = []
+    found: list[int] = []
     here: bytes | None = None
     try:
         for key in keys:
@@ -35,12 +47,36 @@ def newest_rows(engine: Engine, keys: Sequence[bytes]) -> list[tuple[int, bytes]
             if here is None or not steps or here < prefix:  # only a step from a smaller key finds the newest version
                 walk.seek(prefix, end, False)
                 here = key_here()
-            if here is None or here[:-8] != prefix or not mvcc.is_row(here):
-                return None
-            value: bytes = value_here()
-            if is_stub(value):
-                return None
-            found.append((mvcc.time_of(here, value), value))
+            if here is None or here[:-8] != prefix or not mvcc.is_row(here) or size <= 0:
+                break
+            if values is not None:
+                value: bytes = value_here()
+                if is_stub(value):
+                    break
+                values.append(value)
+                size -= len(value)
+            found.append(mvcc.time_of(here, b""))
+        return found
+    finally:
+        walk.close()
+
+
+def first_times(engine: Engine, start: bytes, end: bytes, count: int) -> dict[bytes, int]:
+    """Return the keys of the first `count` versions of a span, each with its newest timestamp.
+
+    It stops before many removed keys, and never yields.
+    """
+    low, high = mvcc.history_span(start, end)
+    walk = engine.walk(high)
+    found: dict[bytes, int] = {}
+    try:
+        walk.seek(low, high, False)
+        for _ in range(count):
+            here: bytes | None = walk.key()
+            if here is None or here >= high:
+                break
+            found.setdefault(mvcc.key_of(here), mvcc.time_of(here, b""))
+            walk.next()
         return found
     finally:
         walk.close()

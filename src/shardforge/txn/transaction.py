@@ -38,7 +38,7 @@ from shardforge.txn.bulk.streaming import stream, undo_streamed
 from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, proposal
 from shardforge.txn.escalation import escalate
 from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_in_turn, note_lock, set_back, try_lock_row
-from shardforge.txn.many_rows import try_lock_rows
+from shardforge.txn.many_rows import lock_run, try_lock_rows
 from shardforge.txn.point_reads import get_many, try_version, values_at
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
@@ -307,6 +307,17 @@ class Transaction(Reader):
                 self.row_locks.drop_ahead()
         await self.settle_locks()
         return result
+
+    async def lock_unchanged(self, keys: Sequence[bytes], strength: LockStrength, before: int) -> bool:
+        """Lock many rows that the statement has just read, in one step. Return False if they need `lock`.
+
+        `before` counts the rows that the statement has locked so far. Raises 57P03 and 40001.
+        """
+        if self._is_escalation_due():
+            await self._escalate()
+        is_locked = await lock_run(self, keys, strength, before)
+        await self.settle_locks()
+        return is_locked
 
     async def settle_locks(self) -> None:
         """Finish a round of locking, before the statement uses the rows.

@@ -217,7 +217,9 @@ class WriteBuffer:
     def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
         """Drop writes that have become intents. None of the `new` keys was an intent before."""
         self._forget_order()
-        for some in parts(writes):
+        if len(writes) == len(self.values):
+            self.values.clear()
+        for some in parts(writes if self.values else ()):
             for key, _ in some:
                 del self.values[key]
         self._largest = 0

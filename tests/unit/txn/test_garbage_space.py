@@ -11,6 +11,8 @@ from shardforge.storage.sst.writer import plain_pairs
 from shardforge.txn.bulk.ingest import ingest
 from tests.inprocess import run, running_node, session_of
 
+KEYS = [b"r\x00file%03da" % number for number in range(100)]
+
 
 async def test_old_versions_give_way_to_a_full_disk():
     async with running_node() as node:
@@ -26,22 +28,33 @@ async def test_old_versions_give_way_to_a_full_disk():
 
 
 @pytest.mark.interpreted
-async def test_a_load_makes_its_span_dirty_only_when_it_is_repeated(tmp_path):
-    async def write(timestamp, _boundaries):
-        versions = [mvcc.version_key(key, timestamp) for key in keys]
-        (tmp_path / "file").write_bytes(plain_pairs(versions, [b"row"] * len(keys)))
-        return [SimpleNamespace(path=str(tmp_path / "file"), first=keys[0], last=keys[-1])]
+@pytest.mark.parametrize(
+    ("earlier", "dirty"),
+    [
+        (KEYS, [b"r\x00file0"]),
+        (KEYS[40:60], [b"r\x00file0"]),
+        (KEYS[-1:], [b"r\x00file0"]),
+        ([key[:-1] + b"b" for key in KEYS], []),
+    ],
+    ids=["all keys", "the middle", "the last key", "other keys between"],
+)
+async def test_a_load_makes_its_span_dirty_only_when_it_brings_keys_again(tmp_path, earlier, dirty):
+    async def load(keys):
+        async def write(timestamp, _boundaries):
+            versions = [mvcc.version_key(key, timestamp) for key in keys]
+            (tmp_path / "file").write_bytes(plain_pairs(versions, [b"row"] * len(keys)))
+            return [SimpleNamespace(path=str(tmp_path / "file"), first=keys[0], last=keys[-1])]
 
-    keys = [b"r\x00file%03d" % number for number in range(100)]
+        await ingest(node.store.coordinator, leader.blocking, [(keys[0], keys[-1])], write)
+        return leader.machine.dirt.prefixes(), bool(leader.unqueued_until)
+
     async with running_node() as node:
         leader, garbage = node.services.leaders.led[1], node.services.leaders.garbage
-        for dirty in [], [b"r\x00file0"]:
-            await ingest(node.store.coordinator, leader.blocking, [(keys[0], keys[-1])], write)
-            assert (leader.machine.dirt.prefixes(), bool(leader.unqueued_until)) == (dirty, bool(dirty))
-        assert leader.machine.dirt.is_wide
+        assert await load(earlier) == ([], False)
+        assert await load(KEYS) == (dirty, bool(dirty))
         garbage.horizon = lambda **_: node.store.oracle.last
         await garbage.sweep(leader)
-        assert len(list(leader.engine.keys(*mvcc.versions_of(b"r", b"s")))) == len(keys)
+        assert len(list(leader.engine.keys(*mvcc.versions_of(b"r", b"s")))) == len({*KEYS, *earlier})
 
 
 async def test_the_collector_knows_the_replaced_pages_of_a_large_object():

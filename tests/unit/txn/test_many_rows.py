@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from shardforge.ids import Timestamp, TxnId
+from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.span_resolution import SpanResolution
 from shardforge.shard.locks.pending import PendingCommit
+from shardforge.sql.execute.dml import update
 from shardforge.storage import mvcc, neighbours
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn import transaction
@@ -83,10 +85,39 @@ def test_newest_rows_are_found_in_any_order_and_among_any_versions():
     engine, keys = MemoryEngine(), [b"k%02d" % number for number in range(20)]
     engine.write([mvcc.put_version(key, at, b"%d" % at) for n, key in enumerate(keys) for at in range(1, n + 2)])
     for places in range(20), range(19, -1, -1), [0, 2, 2, 9, 1]:
-        assert neighbours.newest_rows(engine, [keys[n] for n in places]) == [(n + 1, b"%d" % (n + 1)) for n in places]
+        asked = [keys[n] for n in places]
+        assert neighbours.newest_rows(engine, asked, 100) == [(n + 1, b"%d" % (n + 1)) for n in places]
+        assert neighbours.newest_times(engine, asked) == [n + 1 for n in places]
+    assert len(neighbours.newest_rows(engine, keys, 5)) == 5
     engine.write([mvcc.put_version(keys[1], 50, None)])
-    assert neighbours.newest_rows(engine, keys[:3]) is None
-    assert neighbours.newest_rows(engine, [keys[0], b"k0x"]) is None
+    for asked in keys[:3], [keys[0], b"k0x"]:
+        assert neighbours.newest_rows(engine, asked, 100) == [(1, b"1")]
+        assert neighbours.newest_times(engine, asked) is None
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        "(a text, id int PRIMARY KEY, b int UNIQUE, c int)",
+        "(a text, id int, b int UNIQUE, c int)",
+        "(a text, id int, b int, c int, PRIMARY KEY (c, id)) WITH (shard_key = 'c')",
+    ],
+)
+async def test_a_delete_that_reads_its_rows_once_removes_all_their_entries(monkeypatch, table):
+    def rows() -> int:
+        engine = node.services.leaders.led[1].engine
+        return len(list(mvcc.scan(engine, b"", b"s", INFINITY)))
+
+    monkeypatch.setattr(update, "BATCH_ROWS", 100)
+    monkeypatch.setattr(update, "locked_values", AsyncMock(side_effect=AssertionError("rows are read again")))
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, f"CREATE TABLE t {table}")
+        await run(session, "CREATE INDEX ON t (a, b)")
+        await run(session, "INSERT INTO t SELECT 'a' || g, g, nullif(g, 7), g % 3 FROM generate_series(1, 150) g")
+        assert rows() >= 300
+        await run(session, "DELETE FROM t")
+        assert rows() == 0
 
 
 def test_scans_pass_the_resolved_keys_of_a_pending_commit():

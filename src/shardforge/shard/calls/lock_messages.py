@@ -1,4 +1,4 @@
-"""The calls by which a statement gets locks of several kinds in one step. They wait for the cluster's version 0.5."""
+"""The calls by which a statement gets many locks in one step. They wait for the cluster's version 0.5."""
 
 from __future__ import annotations
 
@@ -52,6 +52,24 @@ class GrantedEach(Answer, frozen=True, tag=126):
     """The rows of the first parts. A row that is not locked has its value if it was only read, and else none."""
     named: Sequence[tuple[bytes, LockStrength, Offered]]
     """The rows of this shard that the locked entries name."""
+
+
+class LockRun(TxnCall["RunLocked"], frozen=True, tag=28):
+    """Locks many rows that the transaction has just read, all or none. It waits for nobody, and sends no row back."""
+
+    step: int
+    keys: Sequence[bytes]
+    strength: LockStrength
+    snapshot: Timestamp
+    """No row may have a later version."""
+    as_spans: bool
+    """Whether the transaction's spans are to hold the rows, in the place of row locks."""
+
+
+class RunLocked(Answer, frozen=True, tag=128):
+    lock_epoch: Timestamp
+    versions: Sequence[int] | None
+    """The version of each row, or none with `as_spans`. None: nothing was locked."""
 
 
 class Withdraw(Unlock, frozen=True, tag=27):

@@ -42,8 +42,11 @@ from shardforge.shard.state.command import (
 )
 from shardforge.shard.state.dirt import common_prefix
 from shardforge.shard.state.weights import size_of
+from shardforge.storage import neighbours
 from shardforge.storage.rocksdb.waits import rate_at
 
+SAMPLED_VERSIONS: Final = 128
+"""So many of the versions in a load's span tell whether the load has replaced any."""
 WAY_SECONDS: Final = 10.0
 """How long a writer waits for another's undecided commit. Only one that has lost its locks can stay in the way."""
 
@@ -201,13 +204,27 @@ async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommi
     leader.pending.close(commit)
 
 
-def _note_repetition(leader: Leader, command: Ingest | Commit) -> None:
-    """Have a load swept if it brings keys again, as it does after a change of leader. Other loads replace nothing."""
-    keys = [command.first, command.last] if isinstance(command, Ingest) else [key for key, _ in command.writes[:1]]
-    if any(leader.changed_at(key) for key in keys):
+def _present_versions(leader: Leader, command: Ingest | Commit) -> dict[bytes, int]:
+    """The timestamps of some keys that a load may replace: the first ones of its span, and its last one."""
+    ends = [command.first, command.last] if isinstance(command, Ingest) else [key for key, _ in command.writes]
+    if not ends:
+        return {}
+    found = neighbours.first_times(leader.engine, ends[0], ends[-1] + b"\x00", SAMPLED_VERSIONS)
+    return found | neighbours.first_times(leader.engine, ends[-1], ends[-1] + b"\x00", 1)
+
+
+async def _note_repetition(leader: Leader, command: Ingest | Commit, before: dict[bytes, int]) -> None:
+    """Have a load swept if it has brought keys again, as it does after a change of leader.
+
+    Other loads replace nothing, even where they lie between older keys, as the runs of an index do.
+    If the tenure ends before the span is dirty, the call fails, and the load comes once more.
+    """
+    leader.check()
+    if any(leader.changed_at(key) > timestamp for key, timestamp in before.items()):
         leader.note_unqueued(leader.oracle.last)
         if isinstance(command, Ingest) and leader.machine.dirt.number:
-            leader.defer(Soil([common_prefix(*keys)]), lambda _: None)  # it shares the fate of the Ingest
+            await leader.ordered(Soil([common_prefix(command.first, command.last)]))
+            leader.check()
 
 
 def _is_name_taken(leader: Leader, txn: TxnId, name: bytes) -> bool:
@@ -226,6 +243,7 @@ async def order(leader: Leader, call: Order) -> Done:
             while commits := leader.pending.visible_in(start, end, INFINITY):
                 await leader.wait_for(commits[0])
     leader.check()
+    present = _present_versions(leader, command) if isinstance(command, Ingest | Commit) else {}
     holder = leader.holders.get(call.txn) or Holder(call.txn)
     if call.txn:
         commit = leader.pending.commits.get(call.txn)
@@ -241,14 +259,14 @@ async def order(leader: Leader, call: Order) -> Done:
             holder.linked = (*holder.linked, command.first)
         if isinstance(command, PrepareFile) and command.first not in commit.files:
             commit.files = (*commit.files, command.first)
-    if isinstance(command, Ingest | Commit):
-        _note_repetition(leader, command)
     try:
         await _logged(leader, replace(command, term=leader.term) if hasattr(command, "term") else command, holder)
     except StorageError:
         if isinstance(command, Ingest):
             holder.linked = ()
         raise
+    if present:
+        await _note_repetition(leader, command, present)
     if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
         await asyncio.sleep(len(command.data) / rate_at(leader.machine.statistics().get("level0_files", 0)))
     return DONE

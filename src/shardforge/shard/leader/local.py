@@ -16,15 +16,14 @@ from shardforge.shard.client.door import Door, LocalDecision
 from shardforge.shard.leader.commits import Decision
 from shardforge.shard.leader.endings import try_finish
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
-from shardforge.shard.leader.locking import VERDICT_SECONDS
+from shardforge.shard.leader.locking import VERDICT_SECONDS, is_run_free, take_run
 from shardforge.shard.leader.lone_changes import Draft
-from shardforge.shard.leader.reads import INTENTS_MAX
+from shardforge.shard.leader.reads import INTENTS_MAX, RUN_KEYS_MIN, newest_run
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.storage import neighbours
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
 
-__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "VERDICT_SECONDS", "Draft", "lost_locks"]
+__all__ = ["INTENTS_MAX", "LOCKS_A_TURN", "RUN_KEYS_MIN", "VERDICT_SECONDS", "Draft", "lost_locks"]
 
 
 class LocalLeader(Door):
@@ -71,27 +70,21 @@ class LocalLeader(Door):
         holder.locks.set_all(keys, 0)
 
     def try_rows(self, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
-        leader = self.leader
         try:
-            if not leader.lease.held() or leader.engine.has_large_values or leader.pending.has_any(keys):
-                return None
-            return neighbours.newest_rows(leader.engine, keys)
+            rows = newest_run(self.leader, keys) if self.leader.lease.held() else []
         except DamageError:  # the call for one key waits for the repair
             return None
+        return rows if len(rows) == len(keys) else None
 
     def try_lock_rows(
         self, txn: TxnId, step: int, keys: Sequence[bytes], strength: LockStrength, rows: list[tuple[int, bytes]]
     ) -> bool:
         leader = self.leader
-        others = len(leader.spans) > (txn in leader.spans)
-        if not leader.locks.are_free(keys) or (others and any(leader.meets_spans(txn, key, strength) for key in keys)):
+        if not is_run_free(leader, txn, keys, strength):
             return False
         holder = leader.holder(txn)
         holder.step = step
-        leader.load.count_all(keys)
-        leader.locks.acquire_all(keys, txn, strength)
-        for place, key in enumerate(keys):
-            holder.locks[key] = rows[place][0]
+        take_run(leader, holder, keys, strength, [row[0] for row in rows])
         return True
 
     def try_unlock(self, txn: TxnId, key: bytes, kept: LockStrength | None) -> bool:

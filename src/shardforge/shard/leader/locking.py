@@ -7,7 +7,16 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
-from shardforge.shard.calls.lock_messages import PLAIN, GrantedEach, LockEach, Offered, Wish, Withdraw
+from shardforge.shard.calls.lock_messages import (
+    PLAIN,
+    GrantedEach,
+    LockEach,
+    LockRun,
+    Offered,
+    RunLocked,
+    Wish,
+    Withdraw,
+)
 from shardforge.shard.calls.messages import (
     DONE,
     Done,
@@ -22,10 +31,11 @@ from shardforge.shard.calls.messages import (
 )
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
-from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way
+from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way, widen_spans
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.locks import CONFLICTS, LockStrength
 from shardforge.shard.replica.reader import LargeRowError
+from shardforge.storage import neighbours
 from shardforge.storage.newest_cache import ABSENT, Entry
 
 VERDICT_SECONDS: Final = 2.0
@@ -112,6 +122,41 @@ def lock_each(leader: Leader, call: LockEach) -> GrantedEach:
             break
         parts.append(offers.take_all(keys, wish))
     return GrantedEach(leader.lock_epoch, parts, offers.named)
+
+
+def lock_run(leader: Leader, call: LockRun) -> RunLocked:
+    """Lock all of the rows, unless one has changed or another transaction is in the way."""
+    holder, keys = _at_step(leader, call.txn, call.step), call.keys
+    versions: list[int] | None = None
+    if is_run_free(leader, call.txn, keys, call.strength) and not leader.pending.has_any(keys):
+        versions = neighbours.newest_times(leader.engine, keys)
+    if versions is None or max(versions) > call.snapshot:
+        return RunLocked(leader.lock_epoch, None)
+    if not call.as_spans:
+        take_run(leader, holder, keys, call.strength, versions)
+        return RunLocked(leader.lock_epoch, versions)
+    leader.load.count_all(keys)
+    widen_spans(leader, holder, call.strength, keys)
+    return RunLocked(leader.lock_epoch, ())
+
+
+def is_run_free(leader: Leader, txn: TxnId, keys: Sequence[bytes], strength: LockStrength) -> bool:
+    """Whether no other transaction holds one of many rows. This one may, after a restart or a copy of its call."""
+    locks = leader.locks
+    if not locks.are_free(keys) and any(other != txn for key in keys for other, _ in locks.holders(key)):
+        return False
+    has_others = len(leader.spans) > (txn in leader.spans)
+    return not (has_others and any(leader.meets_spans(txn, key, strength) for key in keys))
+
+
+def take_run(
+    leader: Leader, holder: Holder, keys: Sequence[bytes], strength: LockStrength, versions: Sequence[int]
+) -> None:
+    """Lock rows for which `is_run_free` holds."""
+    leader.load.count_all(keys)
+    for place, key in enumerate(keys):
+        leader.locks.acquire(key, holder.txn, strength)
+        holder.locks[key] = versions[place]
 
 
 def lock_next(leader: Leader, call: LockNext) -> NextLocked:

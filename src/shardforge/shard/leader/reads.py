@@ -6,7 +6,7 @@ Whatever is prewritten after a call has come allocates a later timestamp, so one
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -59,7 +59,7 @@ from shardforge.shard.copies.pending_keys import running
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid, too_old
 from shardforge.shard.state.command import KeyValue, intent_at
-from shardforge.storage import mvcc
+from shardforge.storage import mvcc, neighbours
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline, Pair, Walk
 from shardforge.storage.files import off_loop
@@ -69,6 +69,8 @@ from shardforge.storage.version_scan import VersionScan
 
 ANSWER_BYTES: Final = 1 << 20
 """An answer is sent once it has so many bytes of rows."""
+RUN_KEYS_MIN: Final = 64
+"""Fewer keys go through the cache of newest versions, where the next statement may want them."""
 SMALL_PAGE_ROWS: Final = 256
 SIFTED_BYTES_MAX: Final = 4 << 20
 SIFTED_ROWS_MAX: Final = 2_048
@@ -130,9 +132,21 @@ def _small_version(shard: ShardReader, key: bytes, timestamp: Timestamp) -> Entr
         return None
 
 
+def newest_run(leader: Leader, keys: Sequence[bytes]) -> list[tuple[int, bytes]]:
+    """The newest committed rows of the first of many keys, as far as these are at hand (rule R2)."""
+    if leader.engine.has_large_values or leader.pending.has_any(keys):
+        return []
+    return neighbours.newest_rows(leader.engine, keys, ANSWER_BYTES)
+
+
 def read_keys(leader: Leader, call: ReadKeys) -> Found | Coroutine[Any, Any, Found]:
-    """Read a few keys in place. Many keys, a large row or a pending commit need a task."""
+    """Read a few keys or a run of newest rows in place. Many others, a large row or a pending commit need a task."""
     _admit(leader, call.timestamp)
+    if call.timestamp == INFINITY and len(call.keys) >= RUN_KEYS_MIN:
+        rows = newest_run(leader, call.keys[:SIFTED_ROWS_MAX])
+        if rows:
+            leader.load.count_all(call.keys[: len(rows)])
+            return Found(rows)
     found: list[Entry] = []
     if len(call.keys) > ROWS or leader.pending.has_any(call.keys):
         return _read_keys_slowly(leader, call)

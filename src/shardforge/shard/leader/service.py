@@ -106,6 +106,7 @@ class Leaders:
             messages.LockRow.answered_by(locking.lock_row),
             messages.LockFree.answered_by(locking.lock_free),
             lock_messages.LockEach.answered_by(locking.lock_each),
+            lock_messages.LockRun.answered_by(locking.lock_run),
             messages.LockNext.answered_by(locking.lock_next),
             messages.LockSpans.answered_by(locking.lock_spans),
             messages.Unlock.answered_by(locking.unlock),

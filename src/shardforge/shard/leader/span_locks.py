@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
-from shardforge.shard.locks.key_spans import KeySpans, SpanLock
+from shardforge.shard.locks.key_spans import KeySpans, SpanLock, bounds_of
 from shardforge.shard.locks.locks import CONFLICTS, LockStrength
 from shardforge.storage.damage import DamageError
 
@@ -49,6 +49,20 @@ def hold_spans(leader: Leader, holder: Holder, locks: Sequence[SpanLock]) -> Non
     for wait in list(leader.waits.numbered.values()):
         if wait.table is leader.locks:  # or it would get a row whose lock is given back
             wait.fail(SpansChangedError())
+
+
+def widen_spans(leader: Leader, holder: Holder, strength: LockStrength, keys: Sequence[bytes]) -> None:
+    """Let a transaction's spans hold these rows too, which nobody else holds or waits for."""
+    bounds = KeySpans(bounds_of(sorted(keys))).within(*leader.descriptor.span.bounds)
+    new, known = SpanLock(strength, False, bounds), leader.spans.get(holder.txn)
+    if known is None:
+        hold_spans(leader, holder, [new])
+        return
+    for lock, spans in known.locks:
+        if lock.strength is strength and not lock.only_written:
+            spans.widen(bounds)
+            return
+    known.locks.append((new, KeySpans(bounds)))
 
 
 def spans_in_way(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> HeldSpans | None:

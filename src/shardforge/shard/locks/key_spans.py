@@ -5,7 +5,7 @@ Invariant: the spans cover every key that was added. They may cover others too.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from operator import itemgetter
@@ -23,7 +23,9 @@ BOUND_BYTES: Final = 48
 """Bounds are cut to this length, so that long keys take no more memory than short ones."""
 KEYS_A_STEP: Final = 2048
 
+_START: Final = itemgetter(0)
 _END: Final = itemgetter(1)
+_PLACE: Final = itemgetter(slice(PLACE_BYTES))
 
 
 class KeySpans:
@@ -36,12 +38,19 @@ class KeySpans:
         """Widen the spans to cover these keys too. Other tasks may run meanwhile."""
         left = iter(keys)
         while some := sorted(islice(left, KEYS_A_STEP)):
-            firsts = {key[:PLACE_BYTES]: key for key in reversed(some)}
-            lasts = {key[:PLACE_BYTES]: key for key in some}
-            new = [(firsts[place][:BOUND_BYTES], prefix_end(last[:BOUND_BYTES])) for place, last in lasts.items()]
-            joined = _joined(sorted(self.bounds + new), 0)
-            self.bounds = joined if len(joined) <= SPANS_MAX else _halved(joined)
+            self.widen(bounds_of(some))
             yield_point()
+
+    def widen(self, new: Iterable[Bounds]) -> None:
+        """Cover these spans too. It costs by their number, unless the spans become too many."""
+        bounds = self.bounds
+        for start, end in new:
+            low, high = bisect_left(bounds, start, key=_END), bisect_right(bounds, end, key=_START)
+            bounds[low:high] = [
+                (min(start, bounds[low][0]), max(end, bounds[high - 1][1])) if low < high else (start, end)
+            ]
+        if len(bounds) > SPANS_MAX:
+            self.bounds = _halved(bounds)
 
     def covers(self, key: bytes) -> bool:
         """Whether the key lies in one of the spans."""
@@ -71,6 +80,17 @@ class SpanLock(NamedTuple):
     only_written: bool
     """Whether it holds only the keys with an intent of its transaction. Otherwise it holds every key with a row."""
     bounds: Sequence[Bounds]
+
+
+def bounds_of(keys: Sequence[bytes]) -> list[Bounds]:
+    """Return a span for each place of some sorted keys. It looks at few of the keys."""
+    found: list[Bounds] = []
+    at = 0
+    while at < len(keys):
+        first = keys[at]
+        at = bisect_right(keys, first[:PLACE_BYTES], at, key=_PLACE)
+        found.append((first[:BOUND_BYTES], prefix_end(keys[at - 1][:BOUND_BYTES])))
+    return found
 
 
 def _gap(end: bytes, start: bytes) -> int:

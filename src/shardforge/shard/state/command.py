@@ -11,7 +11,7 @@ One Raft entry carries the commands of one group commit, in order. `application`
     Forget         removes a record that nobody needs any more
     Collect        removes versions or receipts that nobody needs any more
     Age            forgets the dirty prefixes whose garbage is collected (`dirt`)
-    Soil           makes prefixes dirty, because a file is about to replace versions there
+    Soil           makes prefixes dirty, because a file has replaced versions there
     Clear          removes all versions in spans that nobody uses any more
     Window         the bound of the timestamp oracle (meta shard)
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry

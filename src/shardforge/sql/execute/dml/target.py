@@ -349,6 +349,13 @@ class Target:
 
     # ---- deleting --------------------------------------------------------------------------------
 
+    @property
+    def indexed_columns(self) -> frozenset[int]:
+        """The columns of a row that the keys of its index entries are made of."""
+        writer = self.writer
+        own = [*writer.key_columns, *writer.primary.shard_key] if writer.indexes else []
+        return frozenset(own).union(*[(*index.columns, *index.space.shard_key) for index in writer.indexes])
+
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Remove locked rows."""
         await self._remove(changes, run)

@@ -7,9 +7,9 @@ snapshot and no second try.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.tree import ColumnId
@@ -31,6 +31,7 @@ from shardforge.sql.execute.fastpath.row_functions import update_function
 from shardforge.sql.execute.fastpath.shortcuts import (
     DELETE_BY_KEY,
     DELETE_IN_PORTIONS,
+    DELETE_READ_ONCE,
     LOCK_BEFORE_SNAPSHOT,
     LOCKS_AHEAD,
     UPDATE_BY_KEY,
@@ -46,10 +47,13 @@ from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.traces import take_turns
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
-from shardforge.txn.many_rows import try_locked_values
+from shardforge.txn.many_rows import locked_values
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
+
+RUN_ROWS: Final = 2 * BATCH_ROWS
+"""A batch is locked by one call, which takes about a millisecond. Only a longer one than this is divided."""
 
 ChangePortion: TypeAlias = Callable[[Sequence[tuple[bytes, Row]], Run], Awaitable[None]]
 
@@ -60,6 +64,21 @@ async def _full_batch(source: Cursor) -> list[Row]:
     while len(rows) < BATCH_ROWS and (batch := await source.next(ALL_ROWS)) is not None:
         rows += batch
     return rows
+
+
+class _Narrowing:
+    """Makes short items of source rows, and rows of those items again. The values that were left out are NULL then."""
+
+    def __init__(self, width: int, key: int, offsets: Collection[int]) -> None:
+        kept = [key, *sorted(offsets)]
+        self.item = picker(kept)
+        """A source row -> its key, and the values at `offsets`."""
+        self._row = picker([kept.index(offset) if offset in kept else len(kept) for offset in range(width)])
+
+    def rows(self, items: Sequence[Row]) -> list[tuple[bytes, Row]]:
+        """The key and the row of each item."""
+        row_of = self._row
+        return [(item[0], tuple(row_of((*item, None)))) for item in items]
 
 
 class LockedSource:
@@ -76,6 +95,7 @@ class LockedSource:
         """The row security tests for the existing rows."""
         self.locks: DeleteLocks | None = None
         """What asks for the rows' further locks together with their own."""
+        self._narrowing: _Narrowing | None = None
         self._table: TableScanOperator | None = None
         """The scan, when there is nothing else: a row's key and value say all of the source row."""
         if isinstance(source, nodes.Race):  # its rivals give the same rows
@@ -84,6 +104,11 @@ class LockedSource:
             self._table = TableScanOperator(source)
             if source.access.point and source.access.index.primary:
                 self.scan = self._table
+
+    def keep_only(self, offsets: Collection[int]) -> None:
+        """Let `each` give NULL for the other columns. Such rows are kept between its passes, and not read again."""
+        if self._table is not None:
+            self._narrowing = _Narrowing(len(self.columns), self._key, offsets)
 
     def by_key(self, returning: Returning | None) -> TableScanOperator | None:
         """The scan, if it finds one row at most and neither it nor RETURNING may have to wait."""
@@ -151,32 +176,50 @@ class LockedSource:
         count = 0
         with Account(run) as account:
             kept = Spool(account)
-            await self._lock_all(first, source, run, kept)
+            narrowing = None if run.exec.coordinator.memory.spill.lacks_space() else self._narrowing
+            await self._lock_all(first, source, run, kept, narrowing)
             source.close()
             for batch in kept.batches():
                 for portion in portions(batch):
-                    found = await self._again(portion, run)
+                    found = await self._again(portion, run, narrowing)
                     await change(found, run)
                     count += len(found)
         return count
 
-    async def _lock_all(self, batch: list[Row], source: Cursor, run: Run, kept: Spool) -> None:
+    async def _lock_all(
+        self, batch: list[Row], source: Cursor, run: Run, kept: Spool, narrowing: _Narrowing | None
+    ) -> None:
         """Lock the batch and the source's other rows. Raises: Restart.
 
-        `kept` gets (key, row) of each once, or only (key,) where the table has all of the row.
+        `kept` gets (key, row) of each once, or else, where the table has all of the row, (key,) or a narrow item.
         """
         with closing(SeenKeys(run.allowance())) as seen:
             while batch:
-                for rows in portions(batch):
-                    there = await self._locked(rows, run)
-                    keys: list[Row] = [(key,) for key in there]
-                    kept.add(
-                        seen.fresh(keys, list(there.items())) if self._table is None else keys
-                    )  # a scan repeats none
+                for rows in portions(batch, RUN_ROWS):
+                    there = await self._locked_run(rows, run, len(kept))
+                    if self._table is None:  # only a scan repeats no row
+                        kept.add(seen.fresh([(key,) for key in there], list(there.items())))
+                    elif narrowing is None:
+                        kept.add([(key,) for key in there])
+                    else:
+                        kept.add(list(map(narrowing.item, there.values())))
                     await run.changed()
                 batch = await _full_batch(source) if len(batch) >= BATCH_ROWS else []
 
-    async def _again(self, kept: Sequence[Row], run: Run) -> Sequence[tuple[bytes, Row]]:
+    async def _locked_run(self, rows: Sequence[Row], run: Run, before: int) -> dict[bytes, Row]:
+        """Do what `_locked` does, in one step if the rows allow that. `before` counts those that are locked."""
+        found = self._by_keys(rows, run)
+        if await run.transaction.lock_unchanged(list(found), self._strength, before):
+            self._check_untouched(found, run)
+            return found
+        found = {}
+        for some in portions(rows):
+            for key, row in (await self._locked(some, run)).items():
+                found.setdefault(key, row)
+            await run.changed()
+        return found
+
+    async def _again(self, kept: Sequence[Row], run: Run, narrowing: _Narrowing | None) -> Sequence[tuple[bytes, Row]]:
         """Rows that `_lock_all` has kept. The rest of the source has run since, and may have changed them."""
         if written := run.written:
             kept = [item for item in kept if item[0] not in written]
@@ -184,8 +227,10 @@ class LockedSource:
         self._check_untouched(keys, run)
         if self._table is None:
             return kept
+        if narrowing is not None:
+            return narrowing.rows(kept)
         row_of = self._table.reader.row
-        values = try_locked_values(run.transaction, keys)
+        values = await locked_values(run.transaction, keys)
         if values is not None:
             return [(key, row_of(key, value)) for key, value in zip(keys, values, strict=True)]
         held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
@@ -383,6 +428,8 @@ class Delete(TableOperator):
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
         features, fast_paths = self.target.features, compiler.fast_paths
         self._in_portions = self._returning is None and DELETE_IN_PORTIONS.allows(features, fast_paths=fast_paths)
+        if DELETE_READ_ONCE.allows(features, fast_paths=fast_paths):
+            self._source.keep_only({layout[statement.row[attnum]] for attnum in self.target.indexed_columns})
         scan = self._source.by_key(self._returning)
         if scan is not None and DELETE_BY_KEY.allows(features, fast_paths=fast_paths):
             returning = None if self._returning is None else self._returning.single

@@ -52,6 +52,11 @@ UPSERT_TOGETHER: Final = Shortcut(_WITHOUT_TRIGGERS & ~(Feature.GUARDED_INDEX | 
 UPDATE_IN_PORTIONS: Final = Shortcut(_WITHOUT_TRIGGERS | Feature.PARTITIONS | Feature.ROW_TESTS)
 DELETE_IN_PORTIONS: Final = Shortcut(_SIMPLE | INDEXES | FOREIGN_KEYS | Feature.PARTITIONS)
 
+DELETE_READ_ONCE: Final = Shortcut(
+    _REWRITING | _OWN_VALUES & ~Feature.COMPUTED_INDEX | _COLUMNS | FOREIGN_KEYS | Feature.UNFINISHED_INDEX
+)
+"""A DELETE of many rows keeps their indexed columns when it locks them. These are short, and it needs no others."""
+
 _ENCODED: Final = _OWN_VALUES | _KEYS | INDEXES | Feature.RULE | Feature.ROW_SECURITY | Feature.PUBLISHED
 
 COPY_BY_WORKER: Final = Shortcut(_ENCODED | Feature.ROW_TRIGGER | Feature.STATEMENT_TRIGGER | Feature.IDLE_TRIGGER)
