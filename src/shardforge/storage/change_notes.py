@@ -185,7 +185,8 @@ class ChangeNotes:
 
         The answer is remembered for the next call with the same `moment`, which does not ask about later writes.
         """
-        if self._found[0] == (after, *moment):
+        question = (after, *moment)
+        if self._found[0] == question:
             return self._found[1]
         if not self._loaded:
             self._load()
@@ -195,7 +196,7 @@ class ChangeNotes:
             return []
         with closing(self._engine.snapshot()) as state:  # a thread may be writing a batch
             found = _changed_spans(state, after, bound)
-        self._found = ((after, *moment), found)
+        self._found = (question, found)
         return found
 
 
