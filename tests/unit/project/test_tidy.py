@@ -102,6 +102,7 @@ DOORS = {
         "sql/bulk/entries.py",
         "sql/bulk/jobs.py",
         "sql/bulk/kept.py",
+        "sql/bulk/received.py",
         "sql/bulk/runs.py",
         "sql/bulk/seen.py",
         "sql/bulk/stored.py",

@@ -6,13 +6,11 @@ on. So its memory is bounded, and each file is on its way while the next run is 
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
 import pyarrow as pa
 
 from shardforge.sql.bulk import stored
@@ -29,6 +27,7 @@ from shardforge.sql.bulk.messages import (
     Sorted,
     Twice,
 )
+from shardforge.sql.bulk.received import ReceivedLines
 from shardforge.sql.bulk.runs import Runs
 from shardforge.sql.bulk.terms import maker_of
 from shardforge.sql.bulk.texts import DoubtError
@@ -42,18 +41,8 @@ if TYPE_CHECKING:
 
 RUN_BYTES: Final = 48 << 20
 """So much is gathered, sorted and written at once; sorting takes about three times as much memory."""
-BLOCK_BYTES: Final = 4 << 20
 ROWS_AT_ONCE: Final = 1 << 17
 """Then the node hears how far it is."""
-
-
-class _Block(msgspec.Struct, frozen=True):
-    """Where the lines of some rows are in the file of all that came."""
-
-    row: int
-    line: int
-    offset: int
-    size: int
 
 
 class _Job:
@@ -123,9 +112,7 @@ class Load(_Job):
         self._lines = Lines(request.sent)
         self._writer = BlockWriter(table.layouts)
         self._is_numbered = table.indexes[0].columns[-1].column_id == ROWID_COLUMN  # nobody else has such a key
-        self._raw: IO[bytes] = tempfile.TemporaryFile()  # noqa: SIM115 - it goes with this object
-        self._raw_size = 0
-        self._blocks: list[_Block] = []
+        self._received = ReceivedLines(Path(request.folder, "received"))
 
     def feed(self, data: bytes, final: bool, numbers: Numbers) -> Progress:
         """Take the next bytes. `final`: these are the last ones."""
@@ -139,31 +126,23 @@ class Load(_Job):
         return Progress(self._rows, self._full, done=final)
 
     def _take(self, data: bytes) -> None:
-        place = _Block(self._rows, self._lines.lines, self._raw_size, len(data))
+        lines_before = self._lines.lines
         block, count = self._lines.read(data)
         rows = self._writer.rows(block, count)
         keys = self._row_keys(block, count)
         self._runs[0].add(keys, rows, no_rows(count) if self._is_numbered else None)
         for at in range(1, len(self._indexes)):
             self._add_entries(at, block, keys)
-        self._raw.write(data)
-        self._blocks.append(place)
-        self._raw_size += len(data)
+        self._received.add(data, self._rows, lines_before)
         self._rows += count
 
     def line_of(self, row: int) -> tuple[int, bytes, int]:
         """For the message about a row: the lines of its block, how many are before it, and which row it is of them."""
-        block = next(block for block in reversed(self._blocks) if block.row <= row)
-        self._raw.seek(block.offset)
-        return block.line, self._raw.read(block.size), row - block.row
+        return self._received.around(row)
 
-    def sent(self, offset: int) -> bytes:
-        """Lines that were taken, from some offset on."""
-        self._raw.seek(offset)
-        return self._raw.read(BLOCK_BYTES)
-
-    def __del__(self) -> None:
-        self._raw.close()
+    def sent(self, number: int) -> bytes:
+        """The lines of a block that was taken, or nothing after the last one."""
+        return self._received.block(number)
 
 
 class Copying(_Job):

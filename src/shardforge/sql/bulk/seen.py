@@ -63,7 +63,7 @@ class SeenKeys:
             chain.from_iterable(ranges for _, ranges, _ in seen)
         ):
             return None
-        with tempfile.TemporaryFile() as hashes:
+        with tempfile.TemporaryFile(dir=self._path.parent) as hashes:
             count = 0
             for path, ranges, _ in seen:
                 for keys, rows in _stored(path) if ranges else ():

@@ -293,10 +293,10 @@ class _Load:
 
     async def all_lines(self) -> AsyncIterator[bytes]:
         """All that was loaded, as it came."""
-        offset = 0
-        while data := await self._work.call("sent", offset, kind=bytes):
+        number = 0
+        while data := await self._work.call("sent", number, kind=bytes):
             yield data
-            offset += len(data)
+            number += 1
 
     async def finish(self) -> bool:
         """Let the table have the rows once the transaction commits. False: others use it, or have written to it."""

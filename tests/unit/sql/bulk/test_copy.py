@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.bulk import jobs, lines, stored
+from shardforge.sql.bulk.received import ReceivedLines
 from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.copy import bulk
 from shardforge.sql.ddl.backfill import by_workers
@@ -102,6 +104,16 @@ async def test_rows_without_a_key_are_numbered_and_later_ones_go_on(small: list[
         await run(session, "COMMIT")
         assert small
         assert await run(session, "SELECT a FROM t OFFSET 998") == [(999,), (1000,), (0,)]
+
+
+def test_a_load_keeps_its_lines_compressed_in_its_own_folder(tmp_path: Path) -> None:
+    received, data = ReceivedLines(tmp_path / "received"), LINES.encode()
+    received.add(data, row=0, line=1)
+    received.add(data[::-1], row=ROWS, line=ROWS + 1)
+    assert (tmp_path / "received").stat().st_size < 2 * len(data)
+    assert [received.block(number) for number in range(3)] == [data, data[::-1], b""]
+    assert received.around(ROWS - 1) == (1, data, ROWS - 1)
+    assert received.around(ROWS) == (ROWS + 1, data[::-1], 0)
 
 
 async def test_a_rollback_leaves_nothing(small: list[str]) -> None:
