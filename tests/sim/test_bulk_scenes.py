@@ -9,6 +9,8 @@ from dataclasses import replace
 import pytest
 
 from shardforge.backup import local, recovery
+from shardforge.backup.by_workers import READ_PAGE
+from shardforge.backup.cluster import Page
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -257,14 +259,17 @@ async def test_every_node_tells_the_same_sizes(cluster: Cluster) -> None:
     assert await asking == first
 
 
-@pytest.mark.parametrize("kind", [ReadPortion, Commit, Piece, Ingest])
+@pytest.mark.parametrize("kind", [ReadPortion, Page, Commit, Piece, Ingest])
 @given_by(on_four_nodes)
 async def test_a_backup_and_a_restore_outlive_a_leader(cluster: Cluster, *, kind: type) -> None:
     await (await cluster.session(1)).run(FILL)
     archive, asked = memory_archive(), LocalCluster(cluster[BARE].instance)
     if kind is Commit:  # as a small restore goes
         asked._landing.takes = lambda *_: False
-    crash = asyncio.create_task(crash_at(cluster, held_at(cluster, kind)))
+    if kind is ReadPortion:  # as a small backup goes
+        asked._pages.read = lambda *_: asyncio.sleep(0)
+    held = cluster.hold(READ_PAGE, sender=BARE, to=LEADER) if kind is Page else held_at(cluster, kind)
+    crash = asyncio.create_task(crash_at(cluster, held))
     await cluster[BARE].begin(create(asked, archive))
     await cluster[BARE].begin(recovery.restore(asked, archive, wanted=BACK))
     await crash

@@ -21,6 +21,7 @@ FILES_IN_FOLDER_MAX = 44
 DOORS = {
     "greenlet": {"scheduler/slices.py", "scheduler/stacks.py"},
     "rocksdict": {
+        "storage/rocksdb/checkpoints.py",
         "storage/rocksdb/checks.py",
         "storage/rocksdb/errors.py",
         "storage/rocksdb/memory.py",
@@ -64,7 +65,6 @@ DOORS = {
         "sql/columnar/table_copy.py",
     },
     "numpy": {
-        "sql/bulk/backups.py",
         "sql/bulk/checking.py",
         "sql/bulk/columns.py",
         "sql/bulk/distinct.py",
@@ -72,6 +72,7 @@ DOORS = {
         "sql/bulk/entries.py",
         "sql/bulk/evaluation.py",
         "sql/bulk/numbers.py",
+        "sql/bulk/paging.py",
         "sql/bulk/runs.py",
         "sql/bulk/seen.py",
         "sql/bulk/terms.py",
@@ -85,6 +86,7 @@ DOORS = {
         "sql/vectors/graph.py",
         "storage/digest.py",
         "storage/rows/key_order.py",
+        "storage/sst/long_scans.py",
         "storage/sst/pairs.py",
         "storage/rows/rowblocks.py",
         "storage/rows/rowcolumns.py",
@@ -93,7 +95,6 @@ DOORS = {
     "pyarrow": {
         "client/frames.py",
         "importer/arrow_files.py",
-        "sql/bulk/backups.py",
         "sql/bulk/columns.py",
         "sql/bulk/conversions.py",
         "sql/bulk/distinct.py",
@@ -102,6 +103,7 @@ DOORS = {
         "sql/bulk/entries.py",
         "sql/bulk/jobs.py",
         "sql/bulk/kept.py",
+        "sql/bulk/paging.py",
         "sql/bulk/received.py",
         "sql/bulk/runs.py",
         "sql/bulk/seen.py",
