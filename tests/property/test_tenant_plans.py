@@ -45,7 +45,11 @@ CREATE VIEW {t}.young AS SELECT name FROM {t}.author WHERE age < 50;
 GRANT ALL ON {t}.author, {t}.book, {t}.secret, {t}.young, {t}.author_id_seq TO PUBLIC;
 INSERT INTO {t}.author (name) VALUES ('a of {n}'), ('b of {n}'), ('n1');
 INSERT INTO {t}.book (kind, author, title) VALUES (1, 1, 'first of {n}'), (2, 2, 'second of {n}');
-INSERT INTO {t}.secret VALUES (1, 1), (2, 2), (3, 3), (1{n}, 1)
+INSERT INTO {t}.secret VALUES (1, 1), (2, 2), (3, 3), (1{n}, 1);
+CREATE TYPE {t}.mood AS ENUM ('low', 'high');
+CREATE TABLE {t}.diary (id int PRIMARY KEY, mood {t}.mood DEFAULT 'low', past {t}.mood[], a text, b text, c text);
+CREATE INDEX ON {t}.diary (id) WHERE mood = 'high'; GRANT ALL ON {t}.diary TO PUBLIC;
+INSERT INTO {t}.diary VALUES (1, 'high', '{{low}}', '{n}'), (2, 'low', '{{low,high}}', '{n}')
 """
 DIFFERENCES = [
     "CREATE INDEX ON {t}.author (age)",
@@ -75,6 +79,12 @@ DIFFERENCES = [
     "TRUNCATE {t}.book",
     "INSERT INTO {t}.book (author, title) SELECT 1, 'b' || n FROM generate_series(1, 250) n; ANALYZE {t}.book",
     "ALTER SCHEMA {t} RENAME TO gone; ALTER SCHEMA t0 RENAME TO {t}; ALTER SCHEMA gone RENAME TO t0",
+    "ALTER TYPE {t}.mood RENAME VALUE 'low' TO 'x'; ALTER TYPE {t}.mood RENAME VALUE 'high' TO 'low';"
+    " ALTER TYPE {t}.mood RENAME VALUE 'x' TO 'high'",
+    "ALTER TYPE {t}.mood ADD VALUE 'none' BEFORE 'low'",
+    "ALTER TYPE {t}.mood RENAME TO other; CREATE TYPE {t}.mood AS ENUM ('low', 'high')",
+    "CREATE FUNCTION public.shout({t}.mood) RETURNS text LANGUAGE sql RETURN 'loud';"
+    " CREATE CAST ({t}.mood AS text) WITH FUNCTION public.shout({t}.mood)",
 ]
 SHARED = [
     "SELECT * FROM {q}author WHERE id = {k}",
@@ -93,6 +103,12 @@ SHARED = [
     "DELETE FROM {q}author WHERE id = {k} + 1 RETURNING name",
     "DELETE FROM {q}book WHERE title = 't{k}' RETURNING id",
     "INSERT INTO {q}book (kind, title) VALUES " + ", ".join(f"(2, 'm{{k}} {n}')" for n in range(20)) + " RETURNING id",
+    "SELECT * FROM {q}diary ORDER BY id",
+    "SELECT id, mood::text, to_json(past), enum_range(mood) FROM {q}diary WHERE mood = 'high' OR 'high' = ANY (past)",
+    "INSERT INTO {q}diary (id) VALUES ({k}) ON CONFLICT (id) DO UPDATE SET mood = 'high' RETURNING *",
+    "SELECT max(mood), array_agg(mood ORDER BY id) FROM {q}diary WHERE mood IN ('low', 'high', 'low')",
+    "SELECT id FROM {q}diary WHERE mood = 'high' ORDER BY id",
+    "SELECT min(mood::text) FROM {q}diary",
 ]
 OWN = [
     "SELECT name FROM t0.author ORDER BY id",
@@ -105,6 +121,8 @@ OWN = [
     "SELECT * FROM public.first_names ORDER BY 1",
     "SELECT n, current_user, current_schema, to_regclass('author')::oid FROM pool ORDER BY n",
     "INSERT INTO {q}secret VALUES " + ", ".join(f"(100 + nextval('t0.author_id_seq'), -{n})" for n in range(20)),
+    "SELECT pg_typeof(mood)::oid, ROW(mood, 1), ROW('low'::{q}mood, 1), mood = 'low'::mood FROM {q}diary ORDER BY id",
+    "SELECT id FROM {q}diary WHERE mood = 'low'::t0.mood",
 ]
 TENANTS = 5
 
@@ -156,9 +174,11 @@ async def compare(script: Iterator[str], tenants: int) -> int:
     ]
     async with running_node() as one, running_node() as other:
         sharing, fresh = session_of(one), session_of(other)
-        fresh.instance.plans = PlanCache(0)
+        cache = sharing.instance.plans
         for session in sharing, fresh:
+            session.instance.plans = PlanCache(0)  # so that a fault shows in an answer that is compared
             await add_tenants(session, tenants)
+        sharing.instance.plans = cache
         for sql in script:
             assert await answer(sharing, sql) == await answer(fresh, sql), f"differs: {sql}"
         copies, sharing.instance.plans = sharing.instance.telemetry.plan_cache_copies_total, PlanCache(0)
@@ -232,6 +252,22 @@ async def test_a_copy_follows_the_roles_of_its_own_user():
     assert await compare(script(), 3) > 2
 
 
+@pytest.mark.parametrize(
+    "difference", [DIFFERENCES[26], *(pytest.param(one, marks=pytest.mark.slow) for one in DIFFERENCES[27:])]
+)
+async def test_a_copy_has_the_labels_and_casts_of_its_own_enum(difference):
+    def script() -> Iterator[str]:
+        for at, statement in enumerate(SHARED[15:]):
+            yield from tour(statement, "" if at else difference)
+        yield DIFFERENCES[29].format(t="t1").replace("shout", "sing")
+        yield "SET ROLE r1; SET search_path = t1, public"
+        yield SHARED[20].format(q="")
+        yield "RESET ROLE; ALTER TYPE t0.mood RENAME VALUE 'high' TO 'gone'; SET ROLE r1; SET search_path = t1, public"
+        yield from (statement.format(q="", k=1) for statement in SHARED[15:])
+
+    assert await compare(script(), 3) >= len(SHARED[15:])
+
+
 async def test_a_much_larger_tenant_has_its_own_plan_and_few_copies_are_kept():
     async with running_node() as node:
         session = session_of(node)
@@ -280,6 +316,8 @@ MUTANTS = {
     "schema in errors": (Rebinder._field, "own.schema)", "value)", "INSERT INTO author (age) VALUES (200)", ""),
     "hidden table": (matching.Pattern._pair, "return answer is known", "return True", SHARED[2], DIFFERENCES[21]),
     "named schema": (models.Model.pattern, "self._names_only_as_qualifier(schema)", "True", OWN[1], ""),
+    "labels": (matching.Pattern._pair, "_labels(answer) == _labels(known)", "True", SHARED[19], DIFFERENCES[26]),
+    "cast": (matching.Pattern.match, "if self.enums and", "if False and", SHARED[20], DIFFERENCES[29]),
     "common view": (matching.Pattern._note_common, "if self._name:", "if False:", OWN[7], ""),
 }
 

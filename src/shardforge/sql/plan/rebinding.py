@@ -11,10 +11,11 @@ or a new field can cost a shared plan, but it cannot lead to another table's row
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import fields, is_dataclass, replace
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tables import NEXTVAL
@@ -62,7 +63,7 @@ class Rebinder:
     def __init__(
         self, plan: object, replaced: Iterable[Table], kept: Iterable[Table], numbers: Collection[int], schema: str
     ) -> None:
-        """`numbers` are all oids and storage numbers of the `replaced` tables, and `schema` is where these lie."""
+        """`numbers` are the oids and storage numbers of the `replaced` tables and enums, which lie in `schema`."""
         self._plan = plan
         """A plan, or any nodes of one. It is kept so that no other object gets the id() of a part."""
         self._numbers = numbers
@@ -169,11 +170,18 @@ class Rebinder:
         values = constant.value.elements if isinstance(constant.value, Array) else [constant.value]
         if any(isinstance(one, int) and one in self._numbers for one in values):
             raise NotRebindableError
-        return self._walk(constant.type)
+        if constant.type in (oids.RECORD, oids.RECORD_ARRAY) and any(oid in ENUM_OIDS for oid in self._numbers):
+            raise NotRebindableError  # a row has the types of its fields
+        own = [(0, self._type(constant.type))]
+        return self._made(lambda parts: replace(constant, type=parts[0]), [constant.type], own)
 
     def _field(self, node: object, name: str, value: Any) -> int:
         if name == "table" and isinstance(node, tree.OutputColumn):
             return self._oid(value)
+        if name in ("type", "element_type") and isinstance(value, int):
+            return self._type(value)
+        if name == "types" and type(value) is tuple and all(isinstance(oid, int) for oid in value):
+            return self._made(tuple, list(value), [(place, self._type(oid)) for place, oid in enumerate(value)])
         if name == "schema" and isinstance(node, TableChange) and value == self._schema:
             return self._found_by(lambda own: own.schema)
         if name in _BY_INDEX_OID and isinstance(value, dict):
@@ -184,6 +192,10 @@ class Rebinder:
             sequence = self._made(lambda parts: tree.Const(parts[0], oids.REGCLASS), [oid], [(0, self._oid(oid))])
             return self._made(tuple, list(value), [(0, sequence), *self._holes(enumerate(value[1:], 1))])
         return self._walk(value)
+
+    def _type(self, oid: int) -> int:
+        """Only enums are exchanged. Their values are plain numbers, so constants and codecs suit the partner too."""
+        return self._oid(oid) if oid in ENUM_OIDS else self._walk(oid)
 
     def _oid(self, oid: int) -> int:
         return self._found_by(lambda own: own.oids[oid]) if oid in self._numbers else _KEPT

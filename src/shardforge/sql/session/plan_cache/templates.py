@@ -141,11 +141,12 @@ class Form:
         made.add(lifted, plan)
         return made
 
-    def add_copy(self, model: Form, copy: Prepared) -> TemplatePlan:
-        """Keep a copy of the only plan of another form. It suits the same values."""
+    def add_copy(self, model: Form, copy: Prepared, oids: dict[int, int]) -> TemplatePlan:
+        """Keep a copy of the only plan of another form. It suits the same values, and has other `oids`."""
         key = next(iter(model.plans))
         sizes, known = model.plans[key][0]
-        plan = TemplatePlan(copy, known.conversions, known.derived)
+        conversions = [Conversion(one.index, oids.get(one.type, one.type), one.negative) for one in known.conversions]
+        plan = TemplatePlan(copy, tuple(conversions), known.derived)
         self._put(key, sizes, plan)
         return plan
 

@@ -61,9 +61,16 @@ class Request:
             return None
         lifted = gathered(found[0], found[1]) if self.gathers else Lifted(found[0], found[1])
         if lifted.lists and self._is_refused(session, lifted, scope):
-            template, values = padded(found[0], found[1])
-            return Lifted(template, values) if len(found[1]) <= LITERALS_MAX else None
+            return self.with_padded_lists()
         return lifted
+
+    def with_padded_lists(self) -> Lifted | None:
+        """Return the template and values for a plan that needs the single literals of its lists."""
+        found = self._literals(self._significant())
+        if found is None or len(found[1]) > LITERALS_MAX:
+            return None
+        template, values = padded(found[0], found[1])
+        return Lifted(template, values)
 
     def _literals(self, text: str) -> tuple[str, tuple[Value, ...]] | None:
         """Return the template and values with all members of its lists. A miss asks thrice, and reads the text once."""
@@ -107,10 +114,12 @@ def _find_copy(session: SessionState, request: Request, names: Names) -> Prepare
     if len(text) > tenant_plans.TEXT_MAX or not session.instance.plans.models.has_other_tenants(names.scope):
         return None
     lifted = request.lifted(session, names.scope)
-    if lifted is not None:
+    while lifted is not None:
         plan = tenant_plans.find_for_template(session, partial(request.template_key, lifted), lifted)
         if plan is not None:
             return plan.with_values(text, request.types, lifted, session.settings)
+        # Only the model's tenant knows whether these lists could become arrays.
+        lifted = request.with_padded_lists() if lifted.lists and lifted.types is None else None
     known = tenant_plans.find_for_text(session, request.text_key)
     return None if known is None else known.for_statement(Statement(known.node, text), None)
 

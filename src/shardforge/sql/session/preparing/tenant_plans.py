@@ -36,6 +36,14 @@ class _Family(NamedTuple):
     pieces: tuple[str, ...]
 
 
+class _Copy(NamedTuple):
+    """A tenant's copy of a model, and its partners for the model's oids."""
+
+    model: Model
+    prepared: Prepared
+    oids: dict[int, int]
+
+
 def _family(key: tuple[object, ...], names: Names, settings: tuple[str, ...]) -> _Family:
     """`key` is a key of the plan cache, which begins with a text and ends with a scope."""
     qualifier, pieces = without_qualifier(str(key[0]), names.catalog)
@@ -79,8 +87,8 @@ def find_for_text(session: SessionState, key_in: Callable[[object], tuple[object
     found = _copy_of_any(session, names, key, None)
     if found is None:
         return None
-    copies.put(key, found[1])
-    return found[1]
+    copies.put(key, found.prepared)
+    return found.prepared
 
 
 def find_for_template(
@@ -99,17 +107,15 @@ def find_for_template(
     found = _copy_of_any(session, names, key, lifted)
     if found is None:
         return None
-    model, copy = found[0].form, found[1]
+    model, copy = found.model.form, found.prepared
     assert model is not None, "it was found by its form"
     if form is None or (form.kept, form.limits) != (model.kept, model.limits):
         form = Form(model.kept, copy.dependencies, model.limits)
         copies.put(key, form)
-    return form.add_copy(model, copy)
+    return form.add_copy(model, copy, found.oids)
 
 
-def _copy_of_any(
-    session: SessionState, names: Names, key: tuple[object, ...], lifted: Lifted | None
-) -> tuple[Model, Prepared] | None:
+def _copy_of_any(session: SessionState, names: Names, key: tuple[object, ...], lifted: Lifted | None) -> _Copy | None:
     family, models = _family(key, names, session.settings.binding), session.instance.plans.models
     for model in models.of(family.key):
         if _is_own(model, family, names):
@@ -118,12 +124,12 @@ def _copy_of_any(
             continue
         schemas = _exchanged(model, family.qualifier, names.path)
         copy = None if schemas is None else _copy(session, names, model, *schemas)
-        if copy is not None and session.is_fresh(copy):  # a temporary table may hide one of its tables
+        if copy is not None and session.is_fresh(copy.prepared):  # a temporary table may hide one of its tables
             models.put(family.key, model)
             if model.qualifier == family.qualifier:
-                copy.tally = model.prepared.tally  # finding it would parse the text; the log checks its user
+                copy.prepared.tally = model.prepared.tally  # finding it would parse the text; the log checks its user
             session.instance.telemetry.plan_cache_copies_total += 1
-            return model, copy
+            return copy
     return None
 
 
@@ -142,8 +148,8 @@ def _exchanged(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str
     return (old, new) if is_one else None
 
 
-def _copy(session: SessionState, names: Names, model: Model, old: str, new: str) -> Prepared | None:
-    catalog, pattern = names.catalog, model.pattern(old)
+def _copy(session: SessionState, names: Names, model: Model, old: str, new: str) -> _Copy | None:
+    catalog, pattern = names.catalog, model.pattern(old, names.catalog)
     match = None if pattern is None else pattern.match(catalog, names.scope, new, session.instance.plans.shape_of)
     if pattern is None or match is None:
         return None
@@ -162,7 +168,7 @@ def _copy(session: SessionState, names: Names, model: Model, old: str, new: str)
         if rebinder.changes_anything:
             plan, compiled = rebinder.copy_for(Counterparts(match.tables, match.oids, new, catalog.statistics))
             executable = executable.for_tables(plan, compiled)
-    return _prepared(model.prepared, executable, match)
+    return _Copy(model, _prepared(model.prepared, executable, match), match.oids)
 
 
 def _prepared(model: Prepared, executable: Executable, match: Match) -> Prepared:
@@ -171,7 +177,7 @@ def _prepared(model: Prepared, executable: Executable, match: Match) -> Prepared
     return Prepared(
         Statement({next(iter(model.node)): {}}, ""),
         model.kind,
-        model.parameter_types,
+        tuple([own(oid, oid) for oid in model.parameter_types]),
         executable.plan.columns,
         executable,
         match.dependencies,

@@ -5,6 +5,7 @@ with that tenant's names and oids, gives:
 
 - nothing, where the model got nothing;
 - a relation of the same shape, where the model got one of its own schema;
+- an enum with the same labels, where the model got one of its own schema;
 - else the very same object, which must have nothing to do with either schema.
 
 Each oid of the model has to find exactly one partner, and no two the same. Any other look-up ends the attempt.
@@ -19,7 +20,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Database, Role, Schema, Sequence, Table, View
+from shardforge.encoding.storedtypes import ENUM_OIDS
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Database, Enum, Role, Schema, Sequence, Table, View
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
@@ -27,7 +29,7 @@ from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.plan.rebinding import NotRebindableError
 from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
-from shardforge.sql.session.plan_cache.tenants.mentions import mentions
+from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, mentions
 from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 from shardforge.sql.statistics.differences import are_alike, outdates_plans
 from shardforge.sql.types import oids
@@ -53,8 +55,8 @@ class Match(NamedTuple):
 class Pattern:
     """The look-ups of a model, with one schema as its tenant's. Raises NotRebindableError if no tenant can match."""
 
-    def __init__(self, model: Dependencies, schema: str) -> None:
-        """`schema` is empty if the tenants differ only in their roles."""
+    def __init__(self, model: Dependencies, schema: str, catalog: CatalogSnapshot) -> None:
+        """`schema` is empty if the tenants differ only in their roles. The `catalog` tells which enums lie in it."""
         if not model.complete or not all(name.startswith(_OF_ALL_TENANTS) for name in model.listed):
             raise NotRebindableError
         self._model = model
@@ -70,6 +72,8 @@ class Pattern:
         """All numbers that may be others for another tenant."""
         self._homes: set[int] = set()
         """The schemas of the routines that a name could have meant."""
+        self.enums: set[int] = set()
+        """The oids of the tenant's own enums, and of the arrays over them."""
         for (name, _), answer in model.entries.items():
             if not (
                 name == "_schema_names" or name in _BY_SCHEMA_AND_NAME + _BY_OID or name.startswith(_OF_ALL_TENANTS)
@@ -79,11 +83,23 @@ class Pattern:
         for name, listed in model.listed.items():
             if name.startswith("routines."):
                 self._note(list(listed.values()))  # type: ignore[attr-defined]
+        for oid in [oid for oid in self.numbers if oid in ENUM_OIDS]:
+            enum = catalog.enum_by_id(oid & ~1)
+            if oid in self.enums or (enum is not None and enum.schema_id == self._schema):
+                self.enums.add(oid)
+            else:
+                self.numbers.remove(oid)
+                self._fixed[oid] = oid
         self._keys = sorted(key.oid for table in (self.replaced | self.kept).values() for key in table.foreign_keys)
 
     def _note(self, answer: object) -> None:
         if isinstance(answer, (Table, View, Sequence)) and answer.schema_id == self._schema:
             self._note_own(answer)
+        elif isinstance(answer, Enum) and answer.schema_id == self._schema:
+            self.enums.update((answer.id, answer.id + 1))
+            self.numbers.update((answer.id, answer.id + 1))
+        elif isinstance(answer, int) and answer in ENUM_OIDS:
+            self.numbers.update((answer & ~1, answer | 1))
         elif isinstance(answer, Known):
             self._homes.add(answer.routine.schema_id)
             self._note(answer.routine)
@@ -123,6 +139,9 @@ class Pattern:
                     if mentions(value, self._name) or "::reg" in value.replace("'::regclass)", ""):
                         raise NotRebindableError
                     fixed += map(int, _QUOTED_NUMBER.findall(value))
+                    fixed += enums_in(value)
+                elif isinstance(value, int) and value in ENUM_OIDS:
+                    fixed.append(value & ~1)
                 elif value in _NUMBERED_TYPES:
                     raise NotRebindableError
         self._fixed.update({oid: oid for oid in fixed})
@@ -153,6 +172,8 @@ class Pattern:
         keys = [made.oids.get(oid, oid) for oid in self._keys]  # their actions run in the order of their oids
         if len(set(made.oids.values())) < len(made.oids) or keys != sorted(keys):
             return None
+        if self.enums and not self._has_free_enums(catalog, made):
+            return None
         return made if self._has_like_statistics(catalog, made) and self._is_published_alike(catalog, made) else None
 
     def _own_key(self, catalog: CatalogSnapshot, name: str, key: Any, known: object, schema: str, made: Match) -> Any:
@@ -172,6 +193,11 @@ class Pattern:
             return (
                 isinstance(answer, Schema) and made.oids[known.id] == answer.id and answer.name in (known.name, schema)
             )
+        if isinstance(known, Enum) and known.id in self.enums:
+            is_own = isinstance(answer, Enum) and answer.schema_id == made.oids[self._schema]
+            return is_own and _labels(answer) == _labels(known) and _pair_enums(known.id, answer.id, made)
+        if isinstance(known, int) and known in self.enums:
+            return isinstance(answer, int) and answer in ENUM_OIDS and _pair_enums(known, answer, made)
         if not isinstance(known, (Table, View, Sequence)) or known.id not in self._shapes:
             return answer is known
         if type(answer) is not type(known) or answer.schema_id != made.oids[self._schema]:
@@ -185,6 +211,14 @@ class Pattern:
             made.tables[known.id] = answer
         partner = made.oids.setdefault
         return all(partner(oid, own) == own for oid, own in zip(wanted.oids, shape.oids, strict=True))
+
+    def _has_free_enums(self, catalog: CatalogSnapshot, made: Match) -> bool:
+        """Whether each enum has a partner, and neither has a cast. The model has asked only for its own casts."""
+        if not self.enums <= made.oids.keys():
+            return False
+        casts = made.dependencies.listed["routines.casts"] = catalog.routines.casts
+        both = self.enums | {made.oids[oid] for oid in self.enums}
+        return all(both.isdisjoint(types) for types in casts)
 
     def _has_like_statistics(self, catalog: CatalogSnapshot, made: Match) -> bool:
         for table, known in self._model.statistics.values():
@@ -204,6 +238,17 @@ class Pattern:
             if refusals(catalog, table) or refusals(catalog, own):
                 return False
         return True
+
+
+def _labels(enum: Enum) -> list[tuple[str, float]]:
+    """A plan holds a label's `order` as its value."""
+    return [(label.name, label.order) for label in enum.labels]
+
+
+def _pair_enums(oid: int, own: int, made: Match) -> bool:
+    """Pair two enums and the arrays over them, given either."""
+    partner = made.oids.setdefault
+    return oid % 2 == own % 2 and partner(oid, own) == own and partner(oid ^ 1, own ^ 1) == own ^ 1
 
 
 def applying_policies(catalog: CatalogSnapshot, read: Dependencies, user: Callable[[], Role]) -> list[object]:

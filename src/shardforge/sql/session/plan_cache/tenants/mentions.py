@@ -8,10 +8,14 @@ from typing import Any, Final
 
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.types.registry import STORED_ENUM
 
 _NAME: Final = re.compile(r"[\w-]+", re.ASCII)
 _QUALIFIER: Final = re.compile(r'(?<![\w$".])(?:([a-z_][a-z0-9_]*+)|"([\w-]++)")\.')
-_STORED_TOKEN: Final = re.compile(r"""nextval\('(\d+)'::regclass\)|'[^']*'|"([^"]*)"(\.?)|([\w$]+)(\.?)""")
+_ENUM: Final = re.compile(rf"{re.escape(STORED_ENUM)}(\d+)\b")
+_STORED_TOKEN: Final = re.compile(
+    rf"""nextval\('(\d+)'::regclass\)|'[^']*'|"([^"]*)"(\.?)|(?:{_ENUM.pattern})|([\w$]+)(\.?)"""
+)
 _ESCAPES: Final = re.compile(r"""(?<![\w$'])(?:u&['"]|e')""", re.IGNORECASE)
 _BY_NUMBER: Final = frozenset(
     {"nextval", "regclass", "regtype", "regnamespace", "_regclass", "_regtype", "_regnamespace"}
@@ -76,8 +80,13 @@ def qualifiers_in(node: Any, schema: str) -> int | None:
     return count
 
 
+def enums_in(text: str) -> list[int]:
+    """The oids of the enums that a stored text names."""
+    return [int(oid) for oid in _ENUM.findall(text)]
+
+
 def stored_pieces(text: str, schema: str) -> Iterator[str | int | None]:
-    """A stored text, cut where its own schema qualifies a name, and with the oids of sequences as numbers.
+    """A stored text, cut where its own schema qualifies a name, and with the oids of sequences and enums as numbers.
 
     None stands for a part whose meaning could change with the schema.
     """
@@ -85,10 +94,10 @@ def stored_pieces(text: str, schema: str) -> Iterator[str | int | None]:
         yield None
     start = 0
     for found in _STORED_TOKEN.finditer(text):
-        word = found[2] or (found[4] or "").lower()
-        if found[1] or (word == schema and (found[3] or found[5])):
+        word, oid = found[2] or (found[5] or "").lower(), found[1] or found[4]
+        if oid or (word == schema and (found[3] or found[6])):
             yield text[start : found.start()]
-            yield int(found[1]) if found[1] else 0
+            yield int(oid) if oid else 0
             start = found.end()
         elif word == schema or word in _BY_NUMBER or "$" in word:  # an alias of that name would capture the qualifier
             yield None

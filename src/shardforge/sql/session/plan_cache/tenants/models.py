@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
 from shardforge.sql.plan.rebinding import NotRebindableError, Rebinder
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -35,12 +36,12 @@ class Model:
     _patterns: dict[str, Pattern | None] = field(default_factory=dict)
     _rebinders: dict[str, Rebinder] = field(default_factory=dict)
 
-    def pattern(self, schema: str) -> Pattern | None:
+    def pattern(self, schema: str, catalog: CatalogSnapshot) -> Pattern | None:
         """What a tenant needs in the place of this schema. None: no tenant can take that place."""
         if schema not in self._patterns:
             try:
                 is_known = self._names_only_as_qualifier(schema)
-                self._patterns[schema] = Pattern(self.prepared.dependencies, schema) if is_known else None
+                self._patterns[schema] = Pattern(self.prepared.dependencies, schema, catalog) if is_known else None
             except (NotRebindableError, DatabaseError):
                 self._patterns[schema] = None
         return self._patterns[schema]
@@ -52,13 +53,21 @@ class Model:
             return False
         return qualifiers_in([statement.node for statement in parse(self.text)], schema) == cuts
 
+    def _holds_types(self, pattern: Pattern) -> bool:
+        """Whether a type of the tenant may stand in a place beside the plan where copies do not replace it."""
+        prepared = self.prepared
+        if not pattern.numbers.isdisjoint({*prepared.declared_types, *(set(prepared.parameter_types) - pattern.enums)}):
+            return True
+        plans = [] if self.form is None else [plan for kept in self.form.plans.values() for _, plan in kept]
+        return bool(pattern.enums) and (bool(prepared.cell_readers) or any(plan.derived for plan in plans))
+
     def rebinder(self, schema: str, pattern: Pattern) -> Rebinder | None:
         """What copies the plan. None: the plan cannot be copied, and `pattern` says so from now on."""
         if schema not in self._rebinders:
             executable, replaced, kept = self.prepared.executable, pattern.replaced.values(), pattern.kept.values()
             assert executable is not None, "a model has a plan"
             try:
-                if not pattern.numbers.isdisjoint(self.prepared.parameter_types):
+                if self._holds_types(pattern):
                     raise NotRebindableError
                 plans = executable.plan, executable.compiled
                 self._rebinders[schema] = Rebinder(plans, replaced, kept, pattern.numbers, schema)

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Sequence, Table, View
 from shardforge.sql.catalog.sharing.libraries import is_unchecked
 from shardforge.sql.catalog.snapshot import StoredRelation
@@ -63,6 +64,7 @@ class _Blanks:
             ("id", "schema_id", "type_oid", "array_type_oid", "referenced_by"),
             (*_READ_WHEN_RUN, *_OF_TABLES),
             columns=self._columns(table),
+            layouts=[[(attnum, self._type(oid)) for attnum, oid in layout] for layout in table.layouts],
             indexes=[self._index(index) for index in table.indexes],
             checks=[self._without(one, ("oid",), expression=self._text(one.expression)) for one in table.checks],
             foreign_keys=[self._without(key, ("oid", "target")) for key in table.foreign_keys],
@@ -88,7 +90,13 @@ class _Blanks:
 
     def _columns(self, relation: Table | View) -> list[Any]:
         return [
-            self._without(column, (), default=self._text(column.default), generated=self._text(column.generated))
+            self._without(
+                column,
+                (),
+                type_oid=self._type(column.type_oid),
+                default=self._text(column.default),
+                generated=self._text(column.generated),
+            )
             for column in relation.columns
         ]
 
@@ -115,7 +123,13 @@ class _Blanks:
             parts[name] = [self._oid(one) for one in value] if isinstance(value, tuple) else self._oid(value)
         return replace(descriptor, **dict.fromkeys(ignored), **parts)
 
+    def _type(self, oid: int) -> int | None:
+        return self._oid(oid) if oid in ENUM_OIDS else oid
+
     def _oid(self, oid: int) -> int | None:
+        if oid in ENUM_OIDS:  # an enum and the array over it are exchanged together
+            self.oids += oid & ~1, oid | 1
+            return -1 - oid % 2
         if oid < FIRST_USER_OID:
             return oid
         self.oids.append(oid)
