@@ -31,7 +31,7 @@ def decompressed(frame: bytes | memoryview) -> bytes:
 
 def is_frame(data: memoryview) -> bool:
     """Whether bytes begin as a frame does. No list in MessagePack does."""
-    return data[: len(_MAGIC)] == _MAGIC
+    return bytes(data[: len(_MAGIC)]) == _MAGIC
 
 
 def decompressed_size(frame: memoryview) -> int:
