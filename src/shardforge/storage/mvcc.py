@@ -47,7 +47,7 @@ LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
 FRAGMENTS: Final = (b"p", b"q")
 """The engine's span that holds all fragments of large values."""
-NOTES: Final = (b"n", b"o")
+NOTES: Final[tuple[bytes, bytes]] = (b"n", b"o")
 """The engine's span that holds the notes of changed keys. Replicas differ there, so comparisons leave it out."""
 _TOP: Final = (1 << 64) - 1
 _AFTER_OLDEST: Final = b"\xff" * 9
