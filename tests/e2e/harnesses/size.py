@@ -31,6 +31,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+import psycopg
+
 from bench.servers import children_of, cpu_ticks
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.harnesses.resources import MB, disk_of, limit_memory, memory_of
@@ -49,6 +51,10 @@ PAUSE_SECONDS = 0.1
 SAMPLE_SECONDS = 0.5
 REST_SECONDS, REST_SHARE, REST_SECONDS_MAX = 2.0, 0.1, 600
 """The nodes rest when they and the client's statements have taken no more than this share of a core for a while."""
+EMPTY_STARTS = ("load", "restore", "load_third")
+"""These steps begin with an empty data directory."""
+BESIDE = "beside"
+"""The client's database during the restore, whose own database must be empty."""
 STEP_SECONDS_MAX = 4 * 3600
 TICKS = 100
 _MD5 = "md5(concat_ws(',', id, account, amount, state, note))"
@@ -94,6 +100,7 @@ class Soak:
         )
         self._cluster.nodes[0] = self.node
         stack.callback(self._cluster.kill)
+        self._client_database: str | None = None
         self._event_rows = 0
         """The rows of `events` that the client can use in this step."""
         self._command_seconds = self._longest_wait = 0.0
@@ -152,8 +159,8 @@ class Soak:
     def restore(self) -> None:
         self._command("restore", self._folder / "backups")
         least, most = self.notes.backed_up_visits
-        [self.notes.visits] = self._ask("SELECT sum(visits) FROM accounts")
-        assert least <= self.notes.visits <= most, f"{self.notes.visits} updates are restored, of {least} to {most}"
+        [visits] = self._ask("SELECT sum(visits) FROM accounts")
+        assert least <= visits <= most, f"{visits} updates are restored, of {least} to {most}"
 
     def compare(self) -> None:
         assert str(self._ask(DIGEST)) == self.notes.digest, "the restored rows differ"
@@ -192,12 +199,15 @@ class Soak:
     def _nodes_seconds(self) -> float:
         return sum(map(processor_seconds, self._pids()))
 
+    def _connect_client(self) -> psycopg.Connection[Any]:
+        return psycopg.connect(self.node.dsn, dbname=self._client_database, autocommit=True)
+
     def _visit(self, over: threading.Event) -> None:
         """Read and update rows by key. A wait is measured in the processor time of the thread that runs SQL."""
         draw, [pid, *_] = random.Random(self.notes.visits), self._pids()
         statements = ["SELECT * FROM accounts WHERE id = %s", "UPDATE accounts SET visits = visits + 1 WHERE id = %s"]
         others = ["SELECT * FROM events WHERE id = %s", "UPDATE events SET seen = seen + 1 WHERE id = %s"]
-        with self.node.connect() as connection:
+        with self._connect_client() as connection:
             while not over.wait(PAUSE_SECONDS):
                 for statement in statements + others * bool(self._event_rows):
                     before = loop_seconds(pid)
@@ -227,23 +237,26 @@ class Soak:
 
     def _prepare(self, name: str) -> None:
         """Start the node, on an empty directory if the step needs one."""
-        if name in ("load", "restore", "load_third"):
+        if name in EMPTY_STARTS:
             self._cluster.kill()
             for folder in (self.node.data, *[self._folder / "backups", self._cluster.folder] * (name != "restore")):
                 shutil.rmtree(folder, ignore_errors=True)
         if self.node.process is None:
             self.node.start()
-        if name in ("load", "load_third"):
-            self._ask("CREATE TABLE accounts (id int PRIMARY KEY, visits int NOT NULL DEFAULT 0)")
-            self._ask(f"INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS - 1})")
+        self._client_database = BESIDE if name == "restore" else None
+        if name == "restore":
+            self._ask(f"CREATE DATABASE {BESIDE}")
+        if name in EMPTY_STARTS:
+            with self._connect_client() as connection:
+                connection.execute("CREATE TABLE accounts (id int PRIMARY KEY, visits int NOT NULL DEFAULT 0)")
+                connection.execute(f"INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS - 1})")
             self.notes.visits = 0
-        third = self.rows // 3
-        self._event_rows = {"load": 0, "load_third": 0, "join": third, "verify": third}.get(name, self.rows)
+        self._event_rows = 0 if name in EMPTY_STARTS else self.rows // 3 if name in ("join", "verify") else self.rows
         self._command_seconds = self._longest_wait = 0.0
 
     def _work(self, name: str) -> None:
         with ExitStack() as stack:
-            if name not in ("kill", "restore"):  # the first has a client of its own, and the second has no table yet
+            if name != "kill":  # it has a client of its own
                 stack.enter_context(self._client())
             STEPS[name](self)
         self._rest()
