@@ -46,3 +46,14 @@ async def test_a_copied_check_still_passes_its_row_to_a_function_of_the_first_ta
         for table in ("part", "copied"):
             await run(session, f"INSERT INTO {table} (id, v) VALUES (11, 1)")
             assert (await failure(session, f"INSERT INTO {table} (id, v) VALUES (1, 11)")).sqlstate == "23514"
+
+
+async def test_a_table_can_be_altered_while_a_check_passes_a_column_of_its_type_to_a_function() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int, v text)")
+        await run(session, "CREATE TABLE holder (a t, CHECK (to_jsonb(a)->>'id' <> '3'))")
+        await run_script(session, "ALTER TABLE t RENAME v TO w; ALTER TABLE t ADD z int")
+        assert (await failure(session, "INSERT INTO holder VALUES (ROW(3, 'a', 1))")).sqlstate == "23514"
+        listed = "SELECT conkey::text FROM pg_constraint WHERE conrelid = 'holder'::regclass AND contype = 'c'"
+        assert await run(session, listed) == [("{1}",)]

@@ -46,8 +46,8 @@ def output_fields(row: pgdata.ProcRow | None, args: Sequence[Expression]) -> Fie
 
 
 def relation_fields(shared: Shared, type_oid: int) -> Fields | None:
-    """The columns of a table's row type."""
-    relation = shared.catalog.row_type(type_oid)
+    """The columns of a table's row type. They are not known to stored text that is bound without a catalog."""
+    relation = None if shared.catalog is None else shared.catalog.row_type(type_oid)
     if relation is None:
         return None
     return tuple((c.name, c.type_oid, c.typmod) for c in relation.columns if not c.dropped and not c.hidden)
