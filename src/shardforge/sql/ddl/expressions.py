@@ -23,7 +23,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
-from shardforge.sql.catalog.typenames import routines_named
+from shardforge.sql.catalog.typenames import has_whole_row, routines_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
 from shardforge.sql.stored.expressions import columns_of, named_columns
@@ -69,9 +69,10 @@ def _bind_node(ddl: Ddl, table: Table, node: Node | str, clause: str) -> tree.Ex
 
 
 def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, set[int]]:
-    """(text, ids of the named columns) of a CHECK. Raises: 42804 when it is not boolean."""
+    """(text, ids of the columns that it may be named after) of a CHECK. Raises: 42804 when it is not boolean."""
     expression = rule(ddl, table, node)
-    return expression_text(expression, column_names(table), whole_rows=True), named_columns(expression)
+    text = expression_text(expression, column_names(table), whole_rows=True)
+    return text, set() if has_whole_row(text) else named_columns(expression)
 
 
 def rule(ddl: Ddl, table: Table, node: Node | str) -> tree.Expression:

@@ -57,3 +57,10 @@ async def test_a_table_can_be_altered_while_a_check_passes_a_column_of_its_type_
         assert (await failure(session, "INSERT INTO holder VALUES (ROW(3, 'a', 1))")).sqlstate == "23514"
         listed = "SELECT conkey::text FROM pg_constraint WHERE conrelid = 'holder'::regclass AND contype = 'c'"
         assert await run(session, listed) == [("{1}",)]
+
+
+async def test_a_check_with_a_whole_row_is_not_named_after_a_column() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (id int, v int, CHECK (t IS NOT NULL AND id > 0))")
+        await run(session, "ALTER TABLE t DROP CONSTRAINT t_check")
