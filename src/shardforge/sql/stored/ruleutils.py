@@ -17,7 +17,7 @@ from typing import Any, Final
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.range_calls import is_constructor
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.collations import own_oid
@@ -38,10 +38,6 @@ STANDALONE: Final = (", STANDALONE YES", ", STANDALONE NO", ", STANDALONE NO VAL
 """The ends of XMLROOT, by the number that the grammar gives each."""
 _BEFORE_CASE: Final = re.compile(" *\0")
 """Matches the mark before a CASE, where PostgreSQL begins a line."""
-_READS_NAMES: Final = re.compile(
-    r"hstore|(row_|array_)?to_jsonb?|jsonb?_build_(array|object)|(jsonb?_)?populate_record"
-)
-"""Matches the functions whose results depend on the names of a row's fields."""
 
 
 def format_type(oid: int, typmod: int = -1) -> str:
@@ -106,7 +102,7 @@ def expression_text(
 
     With `whole_rows`, a whole row follows the columns of its table. Otherwise it is a ROW of today's columns, because
     what an index has stored must not change with them.
-    Raises: 0A000 for a subquery, and for a row that would lose names which the expression reads.
+    Raises: 0A000 for a subquery.
     """
     return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
 
@@ -191,7 +187,6 @@ class _Printer:
             case tree.XmlValue():
                 return self._xml(e)
             case _ if isinstance(e, JsonExpression):
-                self._require_names(e)
                 return JsonSyntax(self.show, _type_or_domain).text(e)
             case _:
                 raise unsupported("this kind of expression in a stored definition")
@@ -212,18 +207,9 @@ class _Printer:
         texts = (f"COALESCE({self.show(item)})" if self._stays_whole(item) else self.show(item) for item in items)
         return f"ROW({', '.join(texts)})"
 
-    def _require_names(self, reader: tree.Expression) -> None:
-        """Raises: 0A000 if an expression that reads the names of fields has a row whose text would lose them."""
-        for part in walk.nodes(reader):
-            is_named = isinstance(part, tree.RowExpr) and (part.whole or part.type != RECORD)
-            if is_named and part.type not in COMPOSITE_OIDS and not self._stays_whole(part):
-                raise unsupported("reading the field names of a table's row in this kind of definition")
-
     def _call(self, e: tree.Call) -> str:
         if is_cast(e):
             return self._cast(e)
-        if e.proc < FIRST_USER_OID and _READS_NAMES.fullmatch(e.name):
-            self._require_names(e)
         operator = _operator_of(e.proc)
         if operator is not None and len(e.args) == 2:
             left, right = self.show(e.args[0]), self.show(e.args[1])

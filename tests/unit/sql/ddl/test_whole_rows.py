@@ -5,16 +5,12 @@ from __future__ import annotations
 from tests.inprocess import failure, run, run_script, running_node, session_of
 
 
-async def test_a_definition_that_would_lose_the_names_of_a_row_is_refused() -> None:
+async def test_an_index_over_a_whole_row_is_accepted_as_in_earlier_releases() -> None:
     async with running_node() as node:
         session = session_of(node)
         await run_script(session, "CREATE EXTENSION hstore; CREATE TABLE t (id int, v int)")
-        for text in (
-            "CREATE UNIQUE INDEX ON t (v) WHERE hstore(t.*)->'id' <> '30'",
-            "CREATE INDEX ON t ((hstore(t)->'id'))",
-            "CREATE TABLE u (a int CHECK (to_json(ROW(a, 1)::t)->>'id' <> '30'))",
-        ):
-            assert (await failure(session, text)).sqlstate == "0A000"
+        await run_script(session, "CREATE UNIQUE INDEX ON t ((avals(hstore(t)))); INSERT INTO t VALUES (1, 2), (1, 3)")
+        assert (await failure(session, "INSERT INTO t VALUES (1, 2)")).sqlstate == "23505"
 
 
 async def test_a_partition_checks_its_own_whole_row() -> None:
