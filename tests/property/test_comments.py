@@ -36,7 +36,8 @@ def _commented(text: str, chance: random.Random, *, in_bodies: bool = False) -> 
             body = own[own.index("$", 1) + 1 : own.rindex("$", 0, -1)]
             own = f"$body${_commented(body, chance)}$body$"
         has_room = start > done or own in "(),;"
-        pieces += [text[done:start], chance.choice(COMMENTS) if has_room else "", own]
+        gap = text[done:start] or " " * (has_room and text[:start].endswith("-"))  # a minus would join the `--`
+        pieces += [gap, chance.choice(COMMENTS) if has_room else "", own]
         done = end
     return "".join([*pieces, " ", chance.choice(COMMENTS)])
 
