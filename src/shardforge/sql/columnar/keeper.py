@@ -26,6 +26,8 @@ from shardforge.telemetry.usage import Usage
 
 AHEAD_ROWS = 100_000
 """A table of this many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""
+UNASKED_COMPARISON_ROWS = 5_000_000
+"""A resting copy of more rows waits for a query, because waking it reads the whole table."""
 TICK_SECONDS = 0.25
 """The node is quiet when nothing was committed for so long, and no transaction is open."""
 FOLD_SECONDS = 10.0
@@ -215,11 +217,17 @@ class Keeper:
                 continue
             if is_quiet:
                 tables.note_look(number, inserted)
-            if not table.temporary_session and self._copy.backlog(table) is None and await self._is_large(table):
+            if self._is_wanted_ahead(number, table) and await self._is_large(table):
                 await self._statistics_of(table)
                 task = self._copy.prepare(table)
                 if task is not None:
                     await asyncio.wait([task])
+
+    def _is_wanted_ahead(self, number: int, table: Table) -> bool:
+        stored = self._copy.stored.get(number)
+        if stored is not None and stored.rows > UNASKED_COMPARISON_ROWS:
+            return False
+        return not table.temporary_session and self._copy.backlog(table) is None
 
     async def _statistics_of(self, table: Table) -> None:
         """Wait for the first sample of a table's rows. Without one, its wide columns would be copied too."""

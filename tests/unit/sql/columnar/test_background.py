@@ -187,6 +187,26 @@ def test_after_a_restart_only_what_has_changed_is_copied(tmp_path, inserted):
     assert inserted == [3]
 
 
+def test_a_start_does_not_read_a_very_large_table_until_a_query_asks(tmp_path, monkeypatch):
+    smaller = "CREATE TABLE part AS SELECT id, amount FROM sale WHERE id <= 1500", "SELECT sum(amount) FROM part"
+    on_node(doing(*LOAD, REPORT, *smaller, "ANALYZE"), tmp_path)
+    surveys, survey = [], keeper.Keeper._survey
+
+    async def counted(self):
+        await survey(self)
+        surveys.append(self)
+
+    async def test(node, session):
+        await until(lambda: surveys)
+        assert [one.table.name for one in node.instance.columnar.copy.watched.values()] == ["part"]
+        await columns_agree(node, session)
+
+    monkeypatch.setattr(keeper.Keeper, "_survey", counted)
+    monkeypatch.setattr(keeper, "AHEAD_ROWS", 1000)
+    monkeypatch.setattr(keeper, "UNASKED_COMPARISON_ROWS", 2000)
+    on_node(test, tmp_path)
+
+
 @pytest.mark.parametrize("age", ["older", "younger"])
 def test_the_copy_of_another_cluster_is_made_anew(tmp_path, age):
     order = ["ours", "theirs"] if age == "younger" else ["theirs", "ours"]
