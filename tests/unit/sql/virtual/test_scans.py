@@ -84,10 +84,20 @@ async def test_the_tables_are_listed_as_they_are_now() -> None:
 
 
 async def test_a_subquery_makes_the_rows_of_a_catalog_table_once() -> None:
-    """pg_dump asks so for the casts of each function."""
-    sql = "SELECT count(*) FROM generate_series(1, {}) g WHERE g = 0 OR EXISTS (SELECT FROM pg_cast WHERE castfunc = g)"
+    """No index finds the rows of this table, so each look would make all of them."""
+    sql = "SELECT count(*) FROM generate_series(1, {}) g WHERE g = 0 OR EXISTS (SELECT FROM pg_am WHERE amhandler = g)"
     async with running_node() as node:
         session = session_of(node)
         await run(session, sql.format(1))
         few, many = [await calls(run(session, sql.format(rows)), "shardforge.sql.virtual") for rows in (2, 50)]
         assert 0 < many < 2 * few
+
+
+async def test_the_casts_of_a_function_are_found_without_making_the_others() -> None:
+    """pg_dump asks so for each function."""
+    sql = "SELECT count(*) FROM generate_series(1, 50) g WHERE g = 0 OR EXISTS (SELECT FROM pg_cast WHERE castfunc = g)"
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, sql)
+        [(casts,)] = await run(session, "SELECT count(*) FROM pg_cast")
+        assert 0 < await calls(run(session, sql), "shardforge.sql.virtual") / 50 < casts / 5
