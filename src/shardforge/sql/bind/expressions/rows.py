@@ -19,6 +19,7 @@ from shardforge.sql.bind.tree import (
     RowExpr,
     Subquery,
 )
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
 
@@ -47,7 +48,8 @@ def output_fields(row: pgdata.ProcRow | None, args: Sequence[Expression]) -> Fie
 
 def relation_fields(shared: Shared, type_oid: int) -> Fields | None:
     """The columns of a table's row type. They are not known to stored text that is bound without a catalog."""
-    relation = None if shared.catalog is None else shared.catalog.row_type(type_oid)
+    catalog: CatalogSnapshot | None = shared.catalog
+    relation = None if catalog is None else catalog.row_type(type_oid)
     if relation is None:
         return None
     return tuple((c.name, c.type_oid, c.typmod) for c in relation.columns if not c.dropped and not c.hidden)
