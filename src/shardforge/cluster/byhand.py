@@ -87,7 +87,8 @@ def scattering(
         return ScatterPlan([], [])
     begun = dict.fromkeys(view.able, 0)
     goals = {shard.id: shard_goal(view, shard, begun, under_way[shard.id]) for shard in shards if shard.id in under_way}
-    balance = Balance(0.0, max((shard.size_bytes for shard in shards if shard.id != META_SHARD), default=0) // 2)
+    largest = max((shard.size_bytes for shard in shards if shard.id != META_SHARD), default=0)
+    balance = Balance(0.0, largest // 2, small_bytes)
     free = {shard.id for shard in movable(view, shards, under_way)}
     working = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
     moves: list[Move] = []
@@ -98,7 +99,7 @@ def scattering(
         found = clearing_moves(view, small, goals, [shard for shard in shards if shard.id in free], held, len(free))
         if not found:
             found = byte_moves(view, [shard for shard in large if shard.id in free], held, balance, len(free))
-            found += work_moves(view, small, goals, free, 0.0, len(free))
+            found += work_moves(view, small, goals, free, balance, len(free))
         moves += found
         made = {move.shard: move for move in found}
         shards = [_moved(shard, made[shard.id]) if shard.id in made else shard for shard in shards]

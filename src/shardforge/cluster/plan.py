@@ -283,7 +283,7 @@ def _moves(
         return moves[:1] if shard in free and controller in view.ready else []
     working = placed_by_work(view, shards, balance.small_bytes)
     moves = clearing_moves(view, working, goals, free, held, room)
-    if moves := moves or work_moves(view, working, goals, {shard.id for shard in free}, balance.threshold, room):
+    if moves := moves or work_moves(view, working, goals, {shard.id for shard in free}, balance, room):
         history.spread(moves, now)
         return moves
     taken = {shard.id for shard in working}

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from shardforge.cluster.goal import Goal, voters_of
 from shardforge.cluster.placement import Move, ShardState, View
-from shardforge.cluster.rebalance import worthwhile
+from shardforge.cluster.rebalance import Balance, worthwhile
 from shardforge.cluster.usage import BUSY, LOAD_MIN
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
@@ -119,7 +119,7 @@ def work_moves(
     shards: Sequence[ShardState],
     goals: Mapping[ShardId, Goal],
     free: Collection[ShardId],
-    threshold: float,
+    balance: Balance,
     room: int,
 ) -> list[Move]:
     """At most `room` moves of `free` shards, which even out the weight that nodes vote for, and so can lead."""
@@ -131,16 +131,23 @@ def work_moves(
             for node in view.carriers & _final_voters(shard, goals) - shard.arrived:
                 if not stays_with_user(view, shard, node):
                     offers[node].append(shard)
-    band = threshold * sum(work.values()) / max(1, len(work))
+    band = balance.threshold * sum(work.values()) / max(1, len(work))
+    own = {shard.leader: weight[META_SHARD] * view.factor for shard in shards if shard.id == META_SHARD}
     moves: dict[ShardId, Move] = {}
+
+    def is_useful(shard: ShardState, source: NodeId, gap: float) -> bool:
+        # The controller is relieved of a large shard by another leader. If its replicas left, bytes would refill it.
+        if shard.size_bytes >= balance.small_bytes and len(shard.members.voters) > 1:
+            gap -= own.get(source, 0.0)
+        return shard.id not in moves and gap > band and worthwhile(gap, weight[shard.id])
 
     def best() -> Move | None:
         nodes = sorted(work, key=work.__getitem__)
         for source in reversed(nodes):
             for target in nodes:
                 gap = work[source] - work[target]
-                useful = [s for s in offers[source] if s.id not in moves and worthwhile(gap, weight[s.id])]
-                if gap <= band or not useful:
+                useful = [shard for shard in offers[source] if is_useful(shard, source, gap)]
+                if not useful:
                     break
                 for shard in useful:
                     if view.suits(shard, source, target):

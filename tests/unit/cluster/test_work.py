@@ -143,6 +143,15 @@ def test_large_shards_move_for_their_load_only_while_a_process_is_busy() -> None
     assert [move.shard < 7 and move.target > 3 for move in moves] == [True, True]
 
 
+@pytest.mark.parametrize(("mib", "sources"), [(400, []), (1, [1, 1])])
+def test_only_small_replicas_leave_the_controller_for_its_own_work(mib: int, sources: list[int]) -> None:
+    rings = [[(first + step) % 5 + 1 for step in range(3)] for first in range(10)]
+    even = [shard(*voters, number=number, mib=mib, load=300) for number, voters in enumerate(rings, 1)]
+    meta = shard(1, 2, 3, 4, 5, number=0, mib=0, load=1500)
+    moves = planned(busy(0.9, 0.9, 0.9, 0.9, 0.9), [meta, *even], History()).moves
+    assert [move.source for move in moves] == sources
+
+
 def test_a_leader_goes_to_its_user_and_stays_while_that_has_time() -> None:
     used = shard(1, 2, 3, load=500)._replace(user=NodeId(2))
     assert transfers(busy(0.5, 0.3, 0), used) == [(1, 1, 2)]
