@@ -23,8 +23,25 @@ _CHAIN: list[structlog.typing.Processor] = [
 ]
 
 
-def _handler(path: Path) -> logging.Handler:
-    handler = WatchedFileHandler(path, encoding="utf-8")
+class _BoundedFile(WatchedFileHandler):
+    """A file that gets the ending `.1` when it has `max_bytes`, unless that is 0. Others may move it away too."""
+
+    def __init__(self, path: Path, max_bytes: int) -> None:
+        super().__init__(path, encoding="utf-8")
+        self._path = path
+        self._max_bytes = max_bytes
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            if self._max_bytes and self._path.exists() and self._path.stat().st_size >= self._max_bytes:
+                self._path.replace(f"{self._path}.1")
+            super().emit(record)
+        except OSError:  # a log must not fail the work that it tells of
+            self.handleError(record)
+
+
+def _handler(path: Path, max_bytes: int) -> logging.Handler:
+    handler = _BoundedFile(path, max_bytes)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=_CHAIN,
@@ -51,19 +68,19 @@ def speak_early() -> None:
     logging.getLogger(ROOT).addHandler(handler)
 
 
-def open_logs(folder: Path, level: str, name: str = "") -> list[logging.Handler]:
+def open_logs(folder: Path, level: str, name: str = "", max_bytes: int = 0) -> list[logging.Handler]:
     """Start writing the three logs into `folder`; the handlers are for `close_logs`. `name`: see `console`."""
     root = logging.getLogger(ROOT)
     root.propagate = False
     root.handlers = [handler for handler in root.handlers if handler.name != _EARLY]
-    handlers = [_handler(folder / "system.log"), console(name)]
+    handlers = [_handler(folder / "system.log", max_bytes), console(name)]
     for handler in handlers:
         root.addHandler(handler)
     for name, file in FILES.items():
         logger = logging.getLogger(name)
         logger.propagate = False
         logger.setLevel(logging.INFO)
-        handler = _handler(folder / file)
+        handler = _handler(folder / file, max_bytes)
         logger.addHandler(handler)
         handlers.append(handler)
     set_level(level)

@@ -45,6 +45,8 @@ PORTS_MAX = 100
 """This many ports are tried for a further process."""
 PORT_MAX = 65535
 EXIT_FAILED = 1
+EXIT_SIGNALLED = 128
+"""A shell adds the number of a signal to this. The number alone could be taken for `EXIT_LEFT`."""
 STOP_SECONDS = DRAIN_SECONDS + 2
 """A process that takes longer for one step of stopping is killed, which loses nothing: a start is a recovery."""
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -55,7 +57,7 @@ log = logging.getLogger("shardforge.machine")
 def serve_together(
     config: Config, source: Callable[[], Config], sockets: Sequence[socket.socket], listening_since: float | None
 ) -> int:
-    """Run a machine's processes until SIGINT, SIGTERM or its leave; the exit code. Raises DatabaseError."""
+    """Run a machine's processes until a signal or its leave (`EXIT_LEFT`); the exit code. Raises DatabaseError."""
     log.addHandler(console())
     log.propagate = False
     log.setLevel(config.monitoring.log_level.upper())
@@ -325,7 +327,7 @@ class Machine:
         if self._stopping:
             return
         if process is self._first and (code in (EXIT_LEFT, EXIT_SUPERSEDED) or not self._has_served):
-            self._exit_code = 0 if code == EXIT_LEFT else abs(code)  # it has said why it cannot begin
+            self._exit_code = code if code >= 0 else EXIT_SIGNALLED - code  # it has said why
             self._stopping = True
         elif code == EXIT_LEFT:
             for sock in process.sockets:

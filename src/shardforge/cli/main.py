@@ -23,6 +23,7 @@ from shardforge.cli.recover import recover
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.cli.salvage import salvage
 from shardforge.cli.simulate import simulate
+from shardforge.cli.stopping import prepare_stop
 from shardforge.config import Config, ConfigError, entries, load, split_address
 from shardforge.config.loading import first_password
 from shardforge.config.values import with_port
@@ -37,6 +38,7 @@ app = typer.Typer(
 )
 config_app = typer.Typer(help="Check and show the configuration.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
+cluster.app.command()(prepare_stop)
 app.add_typer(cluster.app, name="cluster")
 app.add_typer(shard.app, name="shard")
 app.add_typer(certificates.app, name="cert")
@@ -86,12 +88,22 @@ def start(
     source = partial(load, config, os.environ, {name: value for name, value in flags.items() if value is not None})
     try:
         settings = source()
-        _serve(settings, source)
+        if _serve(settings, source) and settings.cluster.rejoin:
+            _clear(Path(settings.cluster.data_directory))
     except DatabaseError as error:
         fail(error)
 
 
-def _serve(settings: Config, source: Callable[[], Config]) -> None:
+def _clear(path: Path) -> None:
+    from shardforge.storage.process_folders import clear_after_leave  # other commands need none of it
+
+    if kept := clear_after_leave(path):
+        typer.echo(f"The replicas that the cluster does not use any more are kept in {kept}.")
+    typer.echo("At its next start, this node joins as a new one.")
+
+
+def _serve(settings: Config, source: Callable[[], Config]) -> bool:
+    """Run the node; whether it has ended because the cluster says that it has left."""
     from shardforge.adapters.clock import SystemClock  # other commands need none of the server
     from shardforge.server.listener import listening_at
 
@@ -104,14 +116,18 @@ def _serve(settings: Config, source: Callable[[], Config]) -> None:
     had_more = settings.storage.engine != "memory" and further_folders(Path(settings.cluster.data_directory))
     if settings.cluster.processes_used > 1 or had_more:
         from shardforge.cli.machine import serve_together
+        from shardforge.cli.process import EXIT_LEFT
 
-        raise typer.Exit(serve_together(settings, source, sockets, since))
+        code = serve_together(settings, source, sockets, since)
+        if code not in (0, EXIT_LEFT):
+            raise typer.Exit(code)
+        return code == EXIT_LEFT
     from shardforge.cli.serve import serve
     from shardforge.node import Node
     from shardforge.node.membership.record import SupersededError
 
     try:
-        serve(settings, partial(Node, sockets=sockets, listening_since=since, source=source))
+        return serve(settings, partial(Node, sockets=sockets, listening_since=since, source=source))
     except SupersededError as error:
         explain(error)
         raise typer.Exit(EXIT_SUPERSEDED) from None

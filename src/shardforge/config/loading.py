@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tomllib
 from collections.abc import Mapping
 from dataclasses import fields, replace
@@ -19,6 +20,8 @@ CERTIFICATE_FILES: Final = {
     "tls_client_ca": "client-ca.crt",
 }
 """The files in the folder `security.certs`, by the keys that they stand for."""
+SECRET_FILES: Final = {"tls_certificate": "tls.crt", "tls_key": "tls.key"}
+"""The names in a Secret of Kubernetes, as cert-manager fills it."""
 
 
 class ConfigError(QueryError):
@@ -56,10 +59,19 @@ def _implied(security: SecurityConfig) -> dict[str, Any]:
     if security.password or security.password_file:
         found["authentication"] = "scram-sha-256"  # through a proxy on the machine, everybody comes from loopback
     if security.certs:
-        folder = Path(security.certs)
-        found |= {key: str(folder / name) for key, name in CERTIFICATE_FILES.items()}
+        found |= _certificate_files(Path(security.certs))
         found["tls_required"] = not security.mixed_tls
     return found
+
+
+def _certificate_files(folder: Path) -> dict[str, str]:
+    files = {key: str(folder / name) for key, name in CERTIFICATE_FILES.items()}
+    in_secret = {key: str(folder / name) for key, name in SECRET_FILES.items()}
+    if os.path.lexists(in_secret["tls_certificate"]) and not os.path.lexists(files["tls_certificate"]):
+        files |= in_secret
+        if not os.path.lexists(files["tls_client_ca"]):
+            del files["tls_client_ca"]
+    return files
 
 
 def first_password(security: SecurityConfig) -> str:
@@ -130,6 +142,9 @@ def checked_together(config: Config) -> Config:
         )
     if config.cluster.processes != 1 and config.storage.engine == "memory":
         raise ConfigError(f'cluster.processes = {config.cluster.processes}: expected 1 with storage.engine = "memory"')
+    cluster = config.cluster
+    if cluster.rejoin and (not cluster.join or cluster.node_id or config.storage.engine == "memory"):
+        raise ConfigError("cluster.rejoin = true: expected cluster.join, a data directory, and no cluster.node_id")
     if config.replication.factor % 2 == 0:
         raise ConfigError(f"replication.factor = {config.replication.factor}: expected an odd integer from 1 to 9")
     security = config.security

@@ -82,6 +82,12 @@ class ClusterConfig:
         'addresses like "10.0.0.1:5432,10.0.0.2:5432", or ""',
         "Nodes of the cluster. New nodes that are all in this list, and all have it, found the cluster together.",
     )
+    rejoin: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "true: a node that has left its cluster clears its data directory, and joins as a new node at its next start.",
+    )
     unready_sec: float = key(
         3,
         values.fraction(0, 3600),
@@ -440,7 +446,7 @@ class SecurityConfig:
         "",
         values.text,
         'a folder, or ""',
-        "A folder that `shardforge cert` has filled. It sets the five keys below, unless they are given.",
+        "A folder of `shardforge cert` or cert-manager. It sets the five keys below, unless they are given.",
         RELOAD,
     )
     tls_certificate: str = key(
@@ -504,6 +510,12 @@ class MonitoringConfig:
         '"debug", "info", "warning" or "error"',
         "How much system.log tells.",
         SYSTEM,
+    )
+    log_max_size: int = key(
+        0,
+        values.size_or_none(MIB),
+        'a size like "64MB", 1MB or more, or 0',
+        "Each log begins anew at this size, and one older file of it is kept. 0: logs grow without a bound.",
     )
     log_statement: str = key(
         "none",

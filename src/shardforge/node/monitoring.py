@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from shardforge.config.sections import AUTO_PORT
 from shardforge.errors import NetworkError
 from shardforge.node.metrics import asked_of
+from shardforge.node.safety import UNKNOWN
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.siblings import Siblings
@@ -32,7 +34,7 @@ class Monitoring:
         self._sampling: asyncio.Task[None] | None = None
         self._stop_tracing: Callable[[], None] = lambda: None
 
-    async def listen(self, gateway: Gateway) -> None:
+    async def listen(self, gateway: Gateway, tls: ssl.SSLContext | None) -> None:
         """Open the HTTP port, if there is to be one. Raises NetworkError."""
         node, siblings = self._node, self._siblings
         (host, sql_port), port = node.address, node.config.monitoring.metrics_port
@@ -43,13 +45,19 @@ class Monitoring:
 
         others = siblings.metrics_ports if siblings and not node.machine else None
         metrics = asked_of(asyncio.get_running_loop(), node.metrics)
-        self.site = site = Site(gateway, Exposition(node.telemetry, metrics, lambda: node.id, host, others).render)
+        exposition = Exposition(node.telemetry, metrics, lambda: node.id, host, others)
+        self.site = site = Site(gateway, exposition.render, self._why_not_caught_up)
+        site.use_tls(tls)
         try:
             await site.listen(host, min(sql_port + AUTO_OFFSET, PORT_MAX) if port == AUTO_PORT else port)
         except NetworkError:
             if port != AUTO_PORT:
                 raise
             await site.listen(host, 0)
+
+    def _why_not_caught_up(self) -> str:
+        safety, store = self._node.safety, self._node.store
+        return UNKNOWN if safety is None or store is None else safety.why_not_caught_up(store.membership.incarnation)
 
     def start(self) -> None:
         """The node has its id."""

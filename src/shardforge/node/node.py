@@ -49,6 +49,7 @@ from shardforge.node.public import cluster_of
 from shardforge.node.reloading import Reloader
 from shardforge.node.replication_metrics import replication_metrics
 from shardforge.node.reports import AddressBook
+from shardforge.node.safety import MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
 from shardforge.ports import Network
 from shardforge.rpc.calls import Method
@@ -130,6 +131,7 @@ class Node:
         self.peering: NodeAgent | None = None
         self.admitting: AdmissionService | None = None
         self.operations: Operations | None = None
+        self.safety: Safety | None = None
         self.sessions = Sessions(self.live, self.telemetry, self.clock, siblings)
         self.server: Server | None = None
         self._seeds = tuple(seeds or config.cluster.seeds)
@@ -235,7 +237,8 @@ class Node:
         await local.update_format(tcp)
         hands_on = self._siblings is not None and self.machine is None and config.cluster.processes_used > 1
         self._address.listening = await self.server.listen(self._sockets, holds_clients=hands_on)
-        await self._monitoring.listen(gateway)
+        await self._monitoring.listen(gateway, reloader.certificates.web)
+        reloader.watch()
         identity = await arrival.identity(known, self._listening_since)
         self._use_key(local.key)
         log.info("ShardForge %s starts as node %d of %s", __version__, self.id, identity.cluster_name)
@@ -303,6 +306,14 @@ class Node:
             lambda: self.clock.monotonic_ns() / 1e9,
             lambda: self.instance,
         )
+        self.safety = Safety(
+            self.machine or self.id,
+            self.live,
+            self.peering,
+            self.clock,
+            self.operations.status,
+            lambda: self.sessions.stopping,
+        )
         self._metrics = NodeMetrics(self.host, self.peering, tcp, self.operations, self._store_metrics)
         peering = self.peering
         self._belonging = AddressAnnouncer(
@@ -342,7 +353,7 @@ class Node:
         )
         tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)
         for_operators: list[Method[Any, Any]] = [VERIFY, LOCKS, LEAVE, DECOMMISSION, SPLIT, MERGE, MOVE, SCATTER]
-        for method in for_operators:
+        for method in (*for_operators, MAY_STOP):
             tcp.open_to_operators(method.name)
         if local.directory is not None:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)
@@ -429,7 +440,7 @@ class Node:
             self.network.use_tls(certificates.peers, mixed=self.live.now.security.mixed_tls)
             self.server.use_tls(certificates.clients)
         if self._monitoring.site is not None:
-            self._monitoring.site.renew_tls()
+            self._monitoring.site.use_tls(certificates.web)
 
     def _trusts(self, transport: asyncio.BaseTransport) -> bool:
         """Whether a command without a key or a certificate may operate the cluster.
@@ -483,6 +494,10 @@ class Node:
         self._metrics = None
         await cancel_all([self._taking_over])
         await self._monitoring.stop()
+        if self._reloader is not None:
+            await self._reloader.stop()
+        if self.safety is not None:
+            await self.safety.stop()
         if self._disk is not None:
             await self._disk.stop()
             self._disk = None

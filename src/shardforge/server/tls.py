@@ -41,6 +41,8 @@ class Certificates(NamedTuple):
     peers: PeerContexts | None = None
     expiries: Mapping[str, datetime] = {}
     """By the key that names the file."""
+    web: ssl.SSLContext | None = None
+    """For browsers, which would ask their users for a certificate if one were optional."""
 
     def problem(self, now_us: int, host: str | None = None) -> str:
         """Why others will refuse this node, which they dial at `host`; "" if they will not."""
@@ -68,12 +70,8 @@ def read_certificates(security: SecurityConfig) -> Certificates:
         key: (min if key == "tls_certificate" else max)(Certificate.load(one).not_valid_after for one in chain)
         for key, chain in chains.items()
     }
-    return Certificates(ServerTls(context, binding_of(chains["tls_certificate"][0])), peer_contexts(security), expiries)
-
-
-def web_context(security: SecurityConfig) -> ssl.SSLContext | None:
-    """The context for browsers, which would ask their users for a certificate if one were optional."""
-    return _context(ssl.PROTOCOL_TLS_SERVER, security) if security.tls_certificate else None
+    clients = ServerTls(context, binding_of(chains["tls_certificate"][0]))
+    return Certificates(clients, peer_contexts(security), expiries, _context(ssl.PROTOCOL_TLS_SERVER, security))
 
 
 def peer_contexts(security: SecurityConfig) -> PeerContexts | None:

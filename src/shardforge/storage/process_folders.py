@@ -1,7 +1,7 @@
 """The folders of a machine's further processes: `process_2`, `process_3` ... inside its data directory.
 
 Each is a data directory of its own (`layout.py`), and may hold the only replica of a shard.
-Invariant: `retire` never deletes a replica.
+Invariant: neither `retire` nor `clear_after_leave` deletes a replica.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import re
 import shutil
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -75,6 +76,23 @@ def retire(folder: Path) -> Path | None:
     kept = next(name for count in itertools.count(1) if not (name := folder.with_suffix(f".left{count}")).exists())
     _rename(folder, kept)
     return kept
+
+
+def clear_after_leave(path: Path) -> Path | None:
+    """Make the directory of a machine that has left a new one; where its replicas are kept, if it has any.
+
+    Raises: StorageError.
+    """
+    with closing(DataDirectory.take(path)) as directory:
+        directory.found_no_more()  # after a crash half way, a founder without shards would make them anew
+        kept = directory.retire()
+    if any(kept.rglob("shard_*")):
+        return kept
+    try:
+        remove(kept)
+    except OSError as error:
+        raise failure(error, f'remove "{kept}"') from error
+    return None
 
 
 def remove(folder: Path) -> None:

@@ -174,7 +174,8 @@ class LocalIdentity:
         self.directory = directory
         self._closers.append(directory.close)
         name = "" if self.machine is None else f"{path.name}: "
-        handlers = logs.open_logs(directory.logs, self._config.monitoring.log_level, name)
+        monitoring = self._config.monitoring
+        handlers = logs.open_logs(directory.logs, monitoring.log_level, name, monitoring.log_max_size)
         self._closers.append(lambda: logs.close_logs(handlers))
         return directory
 

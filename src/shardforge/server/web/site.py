@@ -18,7 +18,6 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.listener import Choice, Listener
-from shardforge.server.tls import web_context
 from shardforge.server.web.views import Signal, Views
 from shardforge.server.web.visitors import Credentials, Visitor, Visitors
 from shardforge.sql.session.process import Origin
@@ -51,9 +50,18 @@ log = logging.getLogger("shardforge.console")
 
 
 class Site:
-    """One node's HTTP server. `metrics` renders them for an Accept header and wanted names, and may block."""
+    """One node's HTTP server. `metrics` renders them for an Accept header and wanted names, and may block.
 
-    def __init__(self, gateway: Gateway, metrics: Callable[[str, Sequence[str]], tuple[bytes, str]]) -> None:
+    `why_not_caught_up` tells what the node's replicas lack; "": nothing.
+    """
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        metrics: Callable[[str, Sequence[str]], tuple[bytes, str]],
+        why_not_caught_up: Callable[[], str],
+    ) -> None:
+        self._why_not_caught_up = why_not_caught_up
         self.port = 0
         self._sessions = gateway.sessions
         self._metrics = metrics
@@ -72,6 +80,7 @@ class Site:
                 web.get("/metrics/", self._scrape),
                 web.get("/livez", self._live),
                 web.get("/readyz", self._ready),
+                web.get("/safez", self._safe),
                 web.get("/static/{name}", self._static),
                 web.post("/api/login", self._log_in),
                 web.post("/api/logout", self._log_out),
@@ -89,11 +98,10 @@ class Site:
             keepalive_timeout=HEADER_SECONDS,
             lingering_time=BODY_SECONDS,
         )
-        self.renew_tls()
 
-    def renew_tls(self) -> None:
-        """Read the certificate again. Raises NetworkError."""
-        self._tls = web_context(self._sessions.config.security)
+    def use_tls(self, tls: ssl.SSLContext | None) -> None:
+        """Use this certificate for new connections."""
+        self._tls = tls
 
     def for_first_byte(self, first: bytes) -> Choice:
         """Choose between HTTP and HTTPS for a new connection, by its first byte."""
@@ -139,6 +147,13 @@ class Site:
         why = "stops" if self._sessions.stopping else "reaches no majority of its cluster"
         known = self._sessions.refusal() or self._sessions.sickness()
         return web.Response(status=503, text=f"not ready: {known or f'this node {why}'}\n")
+
+    async def _safe(self, request: web.Request) -> web.Response:
+        """Ready, and the cluster can count on this node's replicas."""
+        response = await self._ready(request)
+        if self._sessions.ready and (lack := self._why_not_caught_up()):
+            return web.Response(status=503, text=f"not ready: {lack}\n")
+        return response
 
     async def _scrape(self, request: web.Request) -> web.Response:
         accepted, names = request.headers.get("Accept", ""), request.query.getall("name[]", [])
