@@ -93,7 +93,7 @@ COMPILED: Final = {
     "txn": (
         "attempt commit conditional_locks coordinator hidden locking lone_change many_rows membership newest "
         "point_reads read_views reader records row_locks rows savepoints scan snapshots spans states "
-        "transaction undo_log writes"
+        "transaction undo_log write_gate writes"
     ),
     "txn.stale": "reader store",
 }

@@ -237,6 +237,7 @@ class LocalCluster:
     async def finish_restore(self, name: str) -> None:
         """Make all that was restored visible at once."""
         transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
+        transaction.passes_gate = True
         owner = LockOwner()
         owner.transaction = transaction.id
         try:

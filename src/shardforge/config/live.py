@@ -5,12 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from enum import StrEnum
 from typing import Final
 
 from shardforge.config.loading import ConfigError, checked_together, with_value
 from shardforge.config.sections import RELOAD, RESTART, SYSTEM, Config, keys_changed_by, value_of
 
 SYSTEM_KEYS: Final = frozenset(keys_changed_by(SYSTEM))
+
+
+class ClusterRole(StrEnum):
+    """What a cluster is to its clients. Only a primary takes their writes."""
+
+    PRIMARY = "primary"
+    STANDBY = "standby"
+    DEMOTED = "demoted"
 
 
 class LiveConfig:
@@ -23,15 +32,16 @@ class LiveConfig:
         """Does what SIGHUP does, and says whether it has worked. The node sets it."""
         self.altered: Mapping[str, str] = {}
         """The settings of ALTER SYSTEM that count here: keys as "section.key", and defaults of sessions."""
+        self.role = ClusterRole.PRIMARY
         self.listeners: list[Callable[[], None]] = []
         self._own = config
         self._system: Mapping[str, str] = {}
         self._version = 0
 
-    def alter(self, version: int, settings: Mapping[str, str]) -> None:
-        """Take the settings of ALTER SYSTEM, unless newer ones are known."""
+    def alter(self, version: int, settings: Mapping[str, str], role: ClusterRole = ClusterRole.PRIMARY) -> None:
+        """Take the settings of ALTER SYSTEM and the cluster's role, unless newer ones are known."""
         if version > self._version:
-            self._version, self._system = version, settings
+            self._version, self._system, self.role = version, settings, role
             self._renew()
 
     def reload(self, read: Config) -> None:

@@ -167,6 +167,7 @@ class Incarnation:
         role, security = self.instance.catalog.role_named(SUPERUSER), self.instance.config.security
         if role is not None and role.verifier is None and (password := first_password(security)):
             session = Session(self.instance, user=SUPERUSER, database=self.instance.catalog.open_database())
+            session.serve_upkeep()
             try:
                 await session.execute(f"ALTER ROLE {SUPERUSER} PASSWORD '{secret_of(password)}'")
             finally:

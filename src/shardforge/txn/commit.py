@@ -154,8 +154,10 @@ class CommitProcess:
 
     def _begin(self, _nothing: object) -> None:
         """Run the attempt at once, unless the writes or reads are so numerous that preparing it takes long."""
-        reads = self._transaction.reads
-        if self._needs_streaming() or (reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS):
+        reads, gate = self._transaction.reads, self._coordinator.write_gate
+        if self._transaction.passes_gate and not gate.try_enter(self._transaction.id):
+            self._refuse(gate.refusal("COMMIT"))
+        elif self._needs_streaming() or (reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS):
             self._in_task(self._prepare_attempt())
         else:
             self._run_attempt(Attempt(self._coordinator.router, self._transaction, None))

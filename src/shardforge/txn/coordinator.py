@@ -43,6 +43,7 @@ from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.stale.reader import Replicas, StaleTransaction
 from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
+from shardforge.txn.write_gate import WriteGate
 from shardforge.txn.writes import WriteMemory
 
 __all__ = [
@@ -98,6 +99,7 @@ class Coordinator:
         """The transactions that some leader knows of, until their outcome is known."""
         self.lone: dict[TxnId, NodeId] = {}
         """The lone changes that have no answer yet, each with its leader's node. Their receipts have to stay."""
+        self.write_gate = WriteGate()
         self.records = SpentRecords(client)
         self.tasks = Tasks()
         self._incarnation_bits = 0 if membership is None else membership.incarnation << COUNTER_BITS
@@ -287,6 +289,7 @@ class Coordinator:
         transaction.become(TxnState.ENDED if transaction.is_open else TxnState.FINISHING)
         self.active -= 1
         self.live.pop(transaction.id, None)
+        self.write_gate.leave(transaction.id)
         transaction.row_locks.close()
         transaction.writes.forget()
         if transaction.snapshot:

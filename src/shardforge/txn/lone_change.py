@@ -36,6 +36,9 @@ class LoneChange:
 
     def send(self, change: Any, began_us: int | None = None, timeout_ms: int = 0) -> None:
         """Make a `ChangeRow` call. Only a leader in this process takes a `change` that is not made of plain values."""
+        if not self._coordinator.write_gate.try_enter(self.txn, self):
+            self._tell(DECLINED)
+            return
         shard, self.undecided = self._shard, True
         confirmed, shard.answered = shard.answered, []
         self._coordinator.lone[self.txn] = shard.node
@@ -71,10 +74,12 @@ class LoneChange:
     def break_off(self, _cause: object) -> None:
         """No step follows, so a client without an answer gets 40003."""
         self._coordinator.lone.pop(self.txn, None)
+        self._coordinator.write_gate.leave(self.txn)
         self._tell(unknown_outcome())
 
     def _decided(self, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
         coordinator = self._coordinator
+        coordinator.write_gate.leave(self.txn)
         if self.txn not in coordinator.lone:  # the incarnation has ended, so leaders take its changes for confirmed
             self._tell(unknown_outcome())
             return

@@ -80,6 +80,8 @@ class Transaction(Reader):
         self.read_only = read_only
         self.writes_temporary = False
         """Whether a read-only transaction may write, because its session has checked that the tables are temporary."""
+        self.passes_gate = False
+        """Whether it commits for a client, which a cluster that is read only refuses (`WriteGate`)."""
         self.definitions: Definitions | None = None
         """The catalog to keep up to date with the reads. It is None in an internal transaction, which runs no SQL."""
         self.lock_timeout_ms = 0

@@ -75,6 +75,7 @@ async def _list(_: LocalCluster, data: bytes) -> bytes:
 
 
 async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
+    _check_writable(cluster)
     request = read(pb.RestoreBackupRequest, data)
     if request.table and not request.database:
         raise QueryError("a table is restored into its database: name that, too", "22023")
@@ -163,6 +164,7 @@ async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
 
 
 async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
+    _check_writable(cluster)
     request = read(pb.BeginRestoreRequest, data)
     catalog = parts.joined(request.list, request.offset, request.catalog, request.bytes_left)
     if catalog is None:
@@ -180,6 +182,7 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
 
 
 async def _write(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
+    _check_writable(cluster)
     request = read(pb.WriteRestoreRequest, data)
     rows = parts.joined(request.list, request.offset, request.rows, request.bytes_left)
     if rows is None:
@@ -192,6 +195,13 @@ async def _finish_restore(cluster: LocalCluster, data: bytes) -> bytes:
     end = cluster.cancel_restore if request.cancel else cluster.finish_restore
     await end(_name(request.name))
     return b""
+
+
+def _check_writable(cluster: LocalCluster) -> None:
+    """Refuse early what the restore's last commit would be refused for. Raises: 25006."""
+    gate = cluster.instance.store.coordinator.write_gate
+    if gate.is_shut:
+        raise gate.refusal("a restore")
 
 
 def _name(given: str) -> str:

@@ -240,7 +240,7 @@ async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> O
         name = node["relation"]
         table = session.catalog.relation(name.get("schemaname"), name["relname"], session.search_path)
         if not read_only.admits(session, table):
-            raise read_only.refusal("COPY FROM", "" if session.stale is None else session.stale.hint)
+            raise read_only.refusal("COPY FROM", session.read_only_hint)
     copy = await _copy_in(session, node, prepared)
     return Outcome(copy_in=_Watched(copy[0], session, copy[1].id))
 

@@ -8,7 +8,7 @@ This module is not compiled. So compiled code takes any object for these types, 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 from shardforge.errors import QueryError
@@ -168,6 +168,8 @@ class FunctionHost(Protocol):
     @property
     def open_transaction(self) -> Transaction | None: ...
     @property
+    def in_recovery(self) -> bool: ...
+    @property
     def routines(self) -> RoutineCalls: ...
     @property
     def advisory(self) -> AdvisoryLocks: ...
@@ -319,9 +321,8 @@ class Instance(Protocol):
 
     started_us: int
     stale_store: StaleStore | None
+    replayed_us: Callable[[], Awaitable[int]] | None
 
-    @property
-    def is_stale(self) -> bool: ...
     def sizes(self, snapshot: CatalogSnapshot) -> Sizes: ...
 
 

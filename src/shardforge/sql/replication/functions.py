@@ -109,13 +109,13 @@ class ReplicationFunctions:
     async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> Timestamp:
         """Write a message for the slots of the database, and return a position. Raises: 25006, 53100."""
         session, coordinator = self._session, self._session.coordinator
-        if session.stale is not None or (transactional and session.read_only):
-            raise read_only.refusal("pg_logical_emit_message()", "" if session.stale is None else session.stale.hint)
+        if session.in_recovery or (transactional and session.read_only):
+            raise read_only.refusal("pg_logical_emit_message()", session.read_only_hint)
         coordinator.check_room()  # the journal consists of deletions, which a full disk lets pass
 
         async def write(transaction: Transaction) -> Transaction:
             write_entries(transaction, session.catalog.database.id, [Message(prefix, content, transactional)])
-            transaction.has_emitted = True
+            transaction.has_emitted = transaction.passes_gate = True
             return transaction
 
         if transactional:

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.config.live import ClusterRole
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.ids import Timestamp
@@ -194,8 +195,8 @@ class SessionSlots:
         session = self._session
         if session.access is not None and not session.access.role.replication:
             raise QueryError("must be superuser or replication role to use replication slots", "42501")
-        if session.stale is not None:
-            raise read_only.refusal("a command on a replication slot", session.stale.hint)
+        if session.stale is not None or session.instance.live.role is ClusterRole.STANDBY:
+            raise read_only.refusal("a command on a replication slot", session.read_only_hint)
 
 
 async def keep_slots(instance: Instance) -> None:

@@ -100,6 +100,10 @@ class Instance:
     """The store, where it reads at closed timestamps."""
     standby: bool = False
     """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""
+    knows_role: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when this process has read the cluster's role. Nothing may be written for clients before."""
+    replayed_us: Callable[[], Awaitable[int]] | None = None
+    """Set by the node: the time up to which a standby cluster has the commits of the one that it follows, or 0."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)
     columnar: ColumnarQueries | None = None
     """The engine that answers large queries."""

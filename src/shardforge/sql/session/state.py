@@ -71,6 +71,8 @@ class SessionState(Process):
         self.has_lasting_effects = False
         """Whether the statement has done what no rollback undoes: it has committed, or changed a session's lock."""
         self.coordinator: Coordinator = instance.store.coordinator
+        self.passes_gate = True
+        """Whether it may write only while the cluster takes the writes of clients."""
         self.prepared: dict[str, Prepared] = {}
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
@@ -97,6 +99,8 @@ class SessionState(Process):
         settings.report_version(instance.catalog.current(database).database.postgresql_version)
         settings.catalog_now = self.catalog_functions
         settings.follows = instance.is_stale and not instance.standby
+        if self.is_barred:
+            self.adopt_transaction_defaults()
 
     # ------------------------------------------------------------ catalog
 
@@ -280,13 +284,35 @@ class SessionState(Process):
 
     @property
     def read_only(self) -> bool:
-        """Whether the transaction may not write, by its own choice or because this node cannot."""
-        return self.settings.reads_only or self.stale is not None
+        """Whether the transaction may not write, by its own choice or because this node or the cluster cannot."""
+        return self.settings.reads_only or self.stale is not None or self.is_barred
+
+    @property
+    def is_barred(self) -> bool:
+        """Whether the cluster refuses its writes, as a standby and a demoted cluster do."""
+        return self.coordinator.write_gate.is_shut and self.passes_gate
+
+    @property
+    def in_recovery(self) -> bool:
+        """Whether it cannot choose to write. Clients take it for a session of a PostgreSQL standby then."""
+        return self.stale is not None or self.is_barred
+
+    @property
+    def read_only_hint(self) -> str:
+        """The hint for a write that is refused."""
+        return self.coordinator.write_gate.hint if self.stale is None else self.stale.hint
+
+    def serve_upkeep(self) -> None:
+        """Let a new session of the node's own write also while the cluster is read only."""
+        self.passes_gate = False
+        self.adopt_transaction_defaults()
 
     def adopt_transaction_defaults(self) -> None:
         """Outside a block, the next transaction has the session's defaults; an implicit one keeps its modes."""
         if self.status == "I" and self._transaction is None:
-            self.settings.adopt_transaction_defaults(reads_only=self.stale is not None)
+            if self.stale is None and self.settings.is_barred != self.is_barred:
+                self.settings.bar(self.is_barred)
+            self.settings.adopt_transaction_defaults(reads_only=self.in_recovery)
 
     def transaction(self) -> Transaction:
         """The transaction of the current statement, begun when there is none."""
@@ -313,6 +339,7 @@ class SessionState(Process):
             transaction = coordinator.begin_at(as_of.moment_of(settings, serves=not self.instance.is_stale))
         else:
             transaction = coordinator.begin(settings.isolation_level, read_only=self.read_only)
+        transaction.passes_gate = self.passes_gate
         transaction.definitions = self.instance.catalog
         transaction.began_us = self.lock_owner.began_us = self.transaction_us
         if settings.skip_damaged:
@@ -348,6 +375,6 @@ class SessionState(Process):
 
     def _begin_for_channels(self, command: str) -> None:
         """LISTEN, UNLISTEN and NOTIFY take effect at a commit, so they need a transaction, also without BEGIN."""
-        if self.stale is not None:
-            raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=self.stale.hint)
+        if self.in_recovery and command != "UNLISTEN":
+            raise TransactionError(f"cannot execute {command} during recovery", "25006", hint=self.read_only_hint)
         self.transaction()

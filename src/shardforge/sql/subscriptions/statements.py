@@ -34,9 +34,7 @@ _AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_ph
 async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
     """Refuse a read-only transaction, catch up with the catalog, and begin the DDL statement."""
     if session.read_only:
-        raise read_only.refusal(
-            read_only.command_name(prepared.node), "" if session.stale is None else session.stale.hint
-        )
+        raise read_only.refusal(read_only.command_name(prepared.node), session.read_only_hint)
     await session.instance.catalog.catch_up()
     return Ddl(begin_ddl(session), prepared.text)
 

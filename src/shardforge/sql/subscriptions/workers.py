@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, NetworkError, internal_error
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import followed_by
@@ -52,7 +53,10 @@ log = logging.getLogger("shardforge.replication")
 
 
 async def run_subscriptions(instance: Instance) -> None:
-    """Run at the controller: keep a worker for each enabled subscription, and replace it when that is altered."""
+    """Run at the controller: keep a worker for each enabled subscription, and replace it when that is altered.
+
+    A cluster that is read only runs none.
+    """
     changed, catalog = asyncio.Event(), instance.catalog
     workers: dict[tuple[int, Subscription], asyncio.Task[None]] = {}
 
@@ -60,7 +64,9 @@ async def run_subscriptions(instance: Instance) -> None:
         if any(change.kind in ("subscription", "database") for change in revision.changes) or not revision.changes:
             changed.set()
 
+    await instance.knows_role.wait()
     catalog.listeners.append(listen)
+    instance.live.listeners.append(changed.set)
     try:
         while True:
             changed.clear()
@@ -68,7 +74,7 @@ async def run_subscriptions(instance: Instance) -> None:
                 (database.id, found)
                 for database in catalog.databases()
                 for found in catalog.current(database.name).objects
-                if isinstance(found, Subscription) and found.enabled
+                if isinstance(found, Subscription) and found.enabled and instance.live.role is ClusterRole.PRIMARY
             ]
             await cancel_all([workers.pop(old) for old in list(workers) if old not in wanted])
             for one in wanted:
@@ -77,6 +83,7 @@ async def run_subscriptions(instance: Instance) -> None:
             await changed.wait()
     finally:
         catalog.listeners.remove(listen)
+        instance.live.listeners.remove(changed.set)
         await cancel_all(list(workers.values()))
 
 

@@ -58,6 +58,7 @@ async def update_position(
     key = codec.sequence_key(storage_id)
 
     async def write(transaction: Transaction) -> codec.Position:
+        transaction.passes_gate = True  # a cluster that takes this one's place must know of each value
         [held] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
         position = advance(None if held.value is None else codec.decode_position(held.value))
         transaction.put(key, codec.encode(position))

@@ -182,14 +182,19 @@ def pg_notification_queue_usage(context: EvalContext) -> float:
 
 @implements("pg_last_xact_replay_timestamp", context=True)
 def last_replayed(context: EvalContext) -> int | None:
-    """The time of a follower's reads; NULL on other nodes."""
-    follower = context.session.instance.stale_store
-    return None if follower is None or not follower.timestamp else follower.time_us - UNIX_EPOCH_TO_2000_US
+    """The moment that a standby cluster has, or the time of a follower's reads; NULL elsewhere."""
+    instance = context.session.instance
+    follower, replayed = instance.stale_store, instance.replayed_us
+    if follower is not None:
+        time_us = follower.time_us if follower.timestamp else 0
+    else:
+        time_us = wait_here(replayed()) if replayed is not None and context.session.in_recovery else 0
+    return time_us - UNIX_EPOCH_TO_2000_US if time_us else None
 
 
 # ---------------------------------------------------------------- what is constant here
 
 implements("pg_jit_available")(lambda: False)
-_fact("pg_is_in_recovery", lambda context: context.session.instance.is_stale)
+_fact("pg_is_in_recovery", lambda context: context.session.in_recovery)
 _fact("pg_trigger_depth", lambda context: context.session.routines.trigger_depth)
 implements("pg_tablespace_location")(lambda oid: "")

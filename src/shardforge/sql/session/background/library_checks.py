@@ -128,6 +128,7 @@ class LibraryChecks:
         owner = catalog.role_by_id(SUPERUSER)
         assert owner is not None, "the first role cannot be dropped"
         session = Session(self._instance, user=owner.name, database=catalog.database.name)
+        session.serve_upkeep()
         self._instance.remove(session)  # it is no user of the database, so DROP DATABASE does not wait for it
         for name, value in _SETTINGS.items():
             session.settings.set(name, value, local=False)

@@ -1,48 +1,69 @@
-"""The settings of ALTER SYSTEM: one row of the meta shard, and a copy in every process.
+"""The settings of ALTER SYSTEM and the cluster's role: one row of the meta shard, and a copy in every process.
 
 A process reads the row when it has joined the roster, and when it is told to. It also does when the roster has changed,
 because whoever wrote the row may have died before it told anybody.
+A process shuts its `WriteGate` when it reads a role that takes no writes.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
+from shardforge.config.live import ClusterRole
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, StorageError
+from shardforge.ids import INFINITY, Timestamp
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.rpc.questions import Question
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 from shardforge.txn.membership import Membership
+from shardforge.versions import ClusterVersion
 
 _ROW: Final = meta_key("cluster", "settings")
 _ALTERED: Final = Method("settings.altered", NOTHING, NOTHING)
+_ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING, since=ClusterVersion.V0_5)
 _AGAIN_SECONDS: Final = 0.5
+_HINTS: Final = {
+    ClusterRole.STANDBY: "This cluster is a standby. Write to the cluster that it follows.",
+    ClusterRole.DEMOTED: "This cluster was demoted. Write to the cluster that has taken its place.",
+}
 
 log = logging.getLogger("shardforge.node")
 
 
-class _Stored(msgspec.Struct, frozen=True, array_like=True):
+class _Stored(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     version: int = 0
     settings: dict[str, str] = {}
+    role: ClusterRole = ClusterRole.PRIMARY
+    """A primary stores none, so its row has the form of release 0.4.0."""
 
 
 async def read_settings(instance: Instance) -> None:
     """Let the stored settings count in this process. Raises DatabaseError."""
     try:
-        row = await instance.store.coordinator.read_latest(_ROW)
+        await _read(instance)
     except StorageError as error:  # what is left of a damaged catalog must stay readable
         log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
-        return
+    instance.knows_role.set()
+
+
+async def _read(instance: Instance) -> None:
+    live, coordinator = instance.live, instance.store.coordinator
+    row = await coordinator.read_latest(_ROW)
     if row is not None:
         stored = unpack(row, _Stored)
-        instance.live.alter(stored.version, stored.settings)
+        live.alter(stored.version, stored.settings, stored.role)
+    if live.role is ClusterRole.PRIMARY:
+        coordinator.write_gate.open()
+    else:
+        coordinator.write_gate.shut(_HINTS[live.role])
 
 
 def keep_settings_current(instance: Instance, membership: Membership) -> None:
@@ -66,6 +87,7 @@ def keep_settings_current(instance: Instance, membership: Membership) -> None:
             _ = instance.spawn(read_again())
 
     membership.calls.answer(_ALTERED, lambda _sender, _nothing: read_settings(instance))
+    membership.calls.answer(_ROLE_CHANGED, lambda _sender, _nothing: _take_role(instance))
     membership.listeners.append(on_roster)
 
 
@@ -75,15 +97,51 @@ async def change_settings(instance: Instance, change: Callable[[dict[str, str]],
     assert membership is not None, "only a member writes"
 
     async def write(transaction: Transaction) -> None:
-        _, row = await transaction.claim(_ROW)
-        stored = _Stored() if row is None else unpack(row, _Stored)
-        transaction.put(_ROW, pack(_Stored(stored.version + 1, change(stored.settings))))
+        stored = await _locked(transaction)
+        transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, settings=change(stored.settings))))
 
     try:
         await transact(instance.store.coordinator, write)
     finally:  # a commit that has failed may have happened all the same
         await read_settings(instance)
         await membership.calls.everywhere(_ALTERED, None)
+
+
+async def _locked(transaction: Transaction) -> _Stored:
+    _, row = await transaction.claim(_ROW)
+    return _Stored() if row is None else unpack(row, _Stored)
+
+
+async def change_role(
+    instance: Instance, choose: Callable[[Transaction, ClusterRole], Awaitable[ClusterRole]]
+) -> Timestamp:
+    """Store the role that `choose` makes of the present one, and return a timestamp when every process has it.
+
+    If the role takes no writes, no commit of a client has a later timestamp, or will get one. A living process has
+    waited for its commits. One that is declared dead instead commits only what had its timestamp before (rule R8).
+    Requires: the cluster has version 0.5. Raises DatabaseError.
+    """
+    membership, coordinator = instance.membership, instance.store.coordinator
+    assert membership is not None, "only a member writes"
+
+    async def write(transaction: Transaction) -> None:
+        stored = await _locked(transaction)
+        role = await choose(transaction, stored.role)
+        if role is not stored.role:
+            transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, role=role)))
+
+    try:
+        await transact(coordinator, write)
+    finally:  # a commit that has failed may have happened all the same
+        await _read(instance)
+        await membership.calls.everywhere(_ROLE_CHANGED, None)
+    await coordinator.write_gate.drained()
+    return await coordinator.oracle.reach(INFINITY)  # a load may have reserved a timestamp of the future
+
+
+async def _take_role(instance: Instance) -> None:
+    await _read(instance)
+    await instance.store.coordinator.write_gate.drained()
 
 
 async def _reload(instance: Instance, _: None) -> bool:

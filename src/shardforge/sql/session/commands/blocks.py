@@ -40,7 +40,7 @@ def try_run(session: TransactionControl, node: Node) -> Outcome | Parked | None:
     kind: str = node["kind"]
     if not session.in_block:
         # A mode may be refused after a query or on a follower, and the block would have begun by then.
-        may_fail = "options" in node and (session.open_transaction is not None or session.stale is not None)
+        may_fail = "options" in node and (session.open_transaction is not None or session.in_recovery)
         return run_to_end(_begin, session, node) if kind in _BEGIN_TAGS and not may_fail else None
     if kind in (_SAVEPOINT, _RELEASE):
         return run_to_end(_set_or_release, session, node)

@@ -98,8 +98,7 @@ def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked
 
 async def _ddl(session: TransactionControl, prepared: Prepared) -> Outcome:
     if session.read_only and not read_only.allows(session, prepared.node):
-        hint = "" if session.stale is None else session.stale.hint
-        raise read_only.refusal(read_only.command_name(prepared.node), hint)
+        raise read_only.refusal(read_only.command_name(prepared.node), session.read_only_hint)
     forget_leftovers(session.instance)
     tag = await concurrently.run(session, prepared.node, prepared.text)
     if tag is not None:

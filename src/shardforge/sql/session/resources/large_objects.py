@@ -96,6 +96,7 @@ class LargeObjects:
             tables: LargeObjectTables = new_tables([await catalog.new_oid() for _ in range(OIDS_NEEDED)])
             changes = [Change("relation", current.database.id, table.id, table) for table in tables]
             transaction = session.coordinator.begin(Isolation.READ_COMMITTED)
+            transaction.passes_gate = True
             try:
                 await write_changes(transaction, changes)
             except BaseException:

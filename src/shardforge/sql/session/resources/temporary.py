@@ -36,6 +36,7 @@ log = logging.getLogger("shardforge.catalog")
 class Dropper(Protocol):
     """A session of the server's own, which drops the schema of one that has ended."""
 
+    def serve_upkeep(self) -> None: ...
     async def execute(self, text: str) -> object: ...
     async def close(self) -> None: ...
 
@@ -137,6 +138,7 @@ async def _drop(instance: Instance, new_session: Callable[..., Dropper], databas
         owner = instance.catalog.current(database).role_by_id(SUPERUSER)
         assert owner is not None, "the first role cannot be dropped"
         session = new_session(instance, user=owner.name, database=database)
+        session.serve_upkeep()
         try:
             await preemptible(session.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE"))
         except DatabaseError as error:

@@ -93,6 +93,8 @@ class Settings:
         """The transaction's start, in microseconds since 2000, which input such as 'today' reads."""
         self.follows = False
         """Whether the session reads on a follower, which can neither write nor read strongly."""
+        self.is_barred = False
+        """Whether the cluster was read only when the transaction began."""
         self._role_names: dict[str, str] = {}
         """What the roles are called now, by the values of `OIDS`."""
         self.definer: Role | None = None
@@ -272,6 +274,8 @@ class Settings:
             kept = normalized(name, value, self._current.get(name)) if name in PARAMETERS or "." not in name else value
         if self.follows:
             _check_follower(name, kept)
+        elif self.is_barred and name == "transaction_read_only" and kept == "off":
+            raise QueryError("cannot set transaction read-write mode during recovery", "0A000")
         self._put(name, kept, local=local)
 
     def _define(self, name: str) -> None:
@@ -386,6 +390,11 @@ class Settings:
         self._session[name] = self._current[name] = self._reset[name] = value
         self.changed.add(name)
         self._refresh_after([name])
+
+    def bar(self, is_barred: bool) -> None:
+        """Note, outside any transaction, whether the cluster is read only. The client is told of it."""
+        self.is_barred = is_barred
+        self.force("in_hot_standby", "on" if is_barred else "off")
 
     def report_version(self, version: int) -> None:
         """Report the version of PostgreSQL whose catalog tables the session's database has now."""

@@ -69,18 +69,14 @@ def refusal(command: str, hint: str = "") -> TransactionError:
 
 def allows(session: SessionState, statement: Mapping[str, Node]) -> bool:
     """Whether a read-only session may run a statement that is carried out like DDL."""
-    if "LockStmt" in statement:  # a stale session has no way to stop the writers of other nodes
-        return session.stale is None or int(statement["LockStmt"]["mode"]) <= TableLockMode.ROW_EXCLUSIVE
+    if "LockStmt" in statement:  # a stale session cannot stop other nodes, and nobody may stop a standby's backups
+        return not session.in_recovery or int(statement["LockStmt"]["mode"]) <= TableLockMode.ROW_EXCLUSIVE
     return "CheckPointStmt" in statement
 
 
 def admits(session: SessionState, table: object) -> bool:
     """Let the session's read-only transaction write the table, if that is a temporary one. False: it may not."""
-    if (
-        session.stale is not None
-        or session.settings.as_of
-        or not (isinstance(table, Table) and table.temporary_session)
-    ):
+    if session.in_recovery or session.settings.as_of or not (isinstance(table, Table) and table.temporary_session):
         return False
     session.transaction().writes_temporary = True
     return True
@@ -90,7 +86,7 @@ def check_writes(session: SessionState, prepared: Prepared) -> None:
     """Raise 25006 for a query that changes or locks rows of other tables than temporary ones."""
     written = [use.table for use in prepared.locks if use.mode is not TableLockMode.ACCESS_SHARE]
     if not all(admits(session, session.catalog.table_by_id(table)) for table in written):
-        refuse_writes(prepared, "" if session.stale is None else session.stale.hint)
+        refuse_writes(prepared, session.read_only_hint)
 
 
 def refuse_writes(prepared: Prepared, hint: str = "") -> None:
