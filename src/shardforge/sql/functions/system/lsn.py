@@ -54,7 +54,7 @@ implements("pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn")(lambda: None)  #
 
 @implements("pg_is_wal_replay_paused", context=True)
 def is_replay_paused(context: EvalContext) -> bool:
-    """False, because nobody can stop a replica from applying its log. Raises: 55000 unless the session is in recovery."""
+    """False, because nobody can stop a replica from applying its log. Raises: 55000 outside recovery."""
     if not context.session.in_recovery:
         hint = "Recovery control functions can only be executed during recovery."
         raise QueryError("recovery is not in progress", "55000", hint=hint)
