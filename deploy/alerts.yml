@@ -109,6 +109,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Slot {{ $labels.slot }} of {{ $labels.job }} was given up. Drop it, and copy the tables again."
+      - alert: ShardForgeStandbyBehind
+        expr: max by (job) (shardforge_standby_behind_seconds - shardforge_standby_delay_seconds) > 1800
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The standby {{ $labels.job }} is {{ $value | humanizeDuration }} further behind than its delay asks for."
+      - alert: ShardForgeStandbyFails
+        expr: max by (job) (shardforge_standby_failing) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.job }} cannot apply backups. See shardforge cluster status."
       - alert: ShardForgeSubscriptionStopped
         expr: max by (job, database, subscription) (shardforge_subscription_enabled) == 0
         for: 5m

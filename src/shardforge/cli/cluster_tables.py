@@ -8,6 +8,8 @@ from typing import Any
 from rich import box
 from rich.table import Column, Table
 
+from shardforge.cli.standby import shown_moment
+
 LISTED_MAX = 20
 """The status lists this many shards at most."""
 ALIKE_MAX = 3
@@ -34,6 +36,8 @@ def summary(found: dict[str, Any]) -> Table:
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
     table.add_row("version", _version(found))
     table.add_row("controller", "nobody: read only" if controller_node is None else f"node {controller_node}")
+    for row in _role(found):
+        table.add_row(*row)
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
     for link in found.get("cut_links", ()):
@@ -45,6 +49,23 @@ def summary(found: dict[str, Any]) -> Table:
         if count := len(node.get("repaired", ())):
             table.add_row(f"disk of node {node['id']}", f"it has lost bytes ({count}): see its logs/error.log")
     return table
+
+
+def _role(found: dict[str, Any]) -> list[tuple[str, str]]:
+    """The lines of a cluster that takes no writes."""
+    role, standby = found.get("role", "primary"), found.get("standby")
+    if role == "primary":
+        return []
+    if standby is None:
+        return [("role", f"{role}: it takes no writes until `shardforge standby promote`")]
+    rows = [("role", f"standby of {standby['place']}{', which is being promoted' if standby['promoting'] else ''}")]
+    if standby["moment_us"] is None:
+        rows.append(("has commits up to", "nothing yet"))
+    else:
+        delay = f" ({standby['delay_seconds']:.0f} s on purpose)" if standby["delay_seconds"] else ""
+        rows.append(("has commits up to", shown_moment(standby["moment_us"])))
+        rows.append(("behind", f"{standby['behind_seconds']:.0f} s{delay}"))
+    return [*rows, ("standby's last error", standby["error"])] if standby["error"] else rows
 
 
 def _version(found: dict[str, Any]) -> str:

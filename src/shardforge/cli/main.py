@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import typer
 
 from shardforge import __version__
-from shardforge.cli import backup, certificates, cluster, shard
+from shardforge.cli import backup, certificates, cluster, shard, standby
 from shardforge.cli.demo import demo
 from shardforge.cli.imports import import_files
 from shardforge.cli.migrate import migrate
@@ -43,6 +43,7 @@ app.add_typer(cluster.app, name="cluster")
 app.add_typer(shard.app, name="shard")
 app.add_typer(certificates.app, name="cert")
 app.add_typer(backup.app, name="backup")
+app.add_typer(standby.app, name="standby")
 
 ConfigOption = Annotated[Path | None, typer.Option("--config", help="A shardforge.toml.")]
 

@@ -23,6 +23,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
+from shardforge.node.standby import StandbyOperations
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import run_preemptible
@@ -70,6 +71,7 @@ class Operations:
         self._controller = controller
         self._now = now
         self._instance = instance
+        self.standby = StandbyOperations(live, calls, instance)
         calls.answer(STATUS, self._on_status)
         calls.serve(LOCKS, self._on_locks)
         calls.serve(LEAVE, self._on_leave)
@@ -208,7 +210,7 @@ class Operations:
         nodes = [self._node_status(member, controller, controller_node, led[member.id]) for member in members]
         excluded, sick = watch.verdict.excluded, watch.health.sick
         nodes = [one._replace(excluded=one.member.id in excluded, sickness=sick.get(one.member.id)) for one in nodes]
-        return document(
+        return self.standby.status() | document(
             self._identity.cluster_name,
             self._identity.cluster_id,
             controller_node,

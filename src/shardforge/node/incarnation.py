@@ -18,6 +18,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
 from shardforge.config.memory import apportioned, plan_copies_max, plans_max
 from shardforge.ids import NodeId
+from shardforge.node.standby import replayed_us
 from shardforge.node.unreadable import tell_unreadable
 from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.budget import Budget
@@ -136,6 +137,7 @@ class Incarnation:
             upstreams=upstreams,
             logs=Logs(host, blocking),
         )
+        instance.replayed_us = partial(replayed_us, instance)
         share(instance, store)
         look_after_orphans(instance, store, Session)
         store.while_controller(partial(run_subscriptions, instance))

@@ -122,6 +122,7 @@ class NodeMetrics:
             **self._peers(),
             **self._vitals(),
             **self._cluster(),
+            **self._operations.standby.metrics(),
             **self._store(),
         }
 

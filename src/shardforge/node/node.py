@@ -27,6 +27,7 @@ from shardforge.config import Config, ConfigError
 from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
 from shardforge.ids import NodeId
+from shardforge.node import standby
 from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.consistency_check import VERIFY, Verification
@@ -353,7 +354,7 @@ class Node:
         )
         tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)
         for_operators: list[Method[Any, Any]] = [VERIFY, LOCKS, LEAVE, DECOMMISSION, SPLIT, MERGE, MOVE, SCATTER]
-        for method in (*for_operators, MAY_STOP):
+        for method in (*for_operators, MAY_STOP, *standby.METHODS):
             tcp.open_to_operators(method.name)
         if local.directory is not None:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)

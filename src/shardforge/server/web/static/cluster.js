@@ -13,6 +13,7 @@ export function showHealth(health, sentence) {
 
 export function showOverview(status) {
   showHealth(status.health, status.summary);
+  showRole(status);
   setText($("#cluster"), status.cluster);
   const held = status.nodes.some((node) => node.holds_version) ? ", held by cluster.hold_version" : "";
   setText($("#version"), `Cluster version ${status.cluster_version}${held}`);
@@ -30,6 +31,24 @@ export function showOverview(status) {
     (event) => element("div", "row", event.event, element("span", "side quiet")),
     (row, event) => setText($(".side", row), `${duration(Math.max(1, (status.now_us - event.at_us) / 1e6))} ago`),
   );
+}
+
+function showRole({ role = "primary", standby }) {
+  const sentences = [role === "demoted" ? "This cluster is demoted, and takes no writes." : "This cluster is a standby, and takes no writes."];
+  if (standby) {
+    const delay = standby.delay_seconds ? `, ${duration(standby.delay_seconds)} of it on purpose` : "";
+    sentences.push(
+      `It follows ${standby.place}.`,
+      standby.moment_us
+        ? `It has the commits up to ${new Date(standby.moment_us / 1000).toISOString()}, and is ${duration(Math.max(1, standby.behind_seconds))} behind${delay}.`
+        : "It has applied no backup yet.",
+      standby.promoting && "It is being promoted.",
+      standby.error && `Its last error: ${standby.error}`,
+    );
+  }
+  $("#role").hidden = role === "primary";
+  $("#role").className = standby?.error ? "bad" : "";
+  setText($("#role"), sentences.filter(Boolean).join(" "));
 }
 
 function roleOf(shard, node) {

@@ -1,0 +1,176 @@
+"""The changes of a cluster's role that an operator asks for: follow, promote, take over, demote.
+
+Each is a series of durable steps, and each may be asked again after a lost answer. The order of the steps keeps one
+invariant: a cluster takes the writes of clients only while it has no record, so never while it applies backups.
+Moments are in microseconds since 1970.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from shardforge.backup import creation, ownership
+from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.standby import record as records
+from shardforge.config.live import ClusterRole
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.ids import Timestamp
+from shardforge.sql.session.cluster.system_settings import change_role, change_settings
+from shardforge.txn.coordinator import Transaction
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.instance import Instance
+
+_AGAIN_SECONDS: Final = 0.2
+_AHEAD_MAX_US: Final = 15_000_000
+"""A take-over waits so long at most for its timestamps to pass those of the other cluster."""
+
+
+async def follow(instance: Instance, place: str, key_file: str, delay_seconds: float) -> None:
+    """Make an empty cluster a standby, or give a standby another key file and delay. Raises: 55000, and as a place."""
+    _check_version(instance)
+    await _open(place, key_file)
+
+    async def stop_writes(transaction: Transaction, _: ClusterRole) -> ClusterRole:
+        if await records.locked_record(transaction) is None:
+            await instance.catalog.catch_up()
+            records.check_empty(instance.catalog)  # a wrong --host must not stop a cluster that is in use
+        return ClusterRole.STANDBY
+
+    before = instance.live.role
+    await change_role(instance, stop_writes)
+    try:
+        await records.begin_following(instance, place, key_file, delay_seconds)
+    except QueryError:  # a client has made something in between
+        await _end_role(instance, before)
+        raise
+    await change_role(instance, _standby_while_recorded)  # a promotion may have come between the two steps
+
+
+async def _standby_while_recorded(transaction: Transaction, role: ClusterRole) -> ClusterRole:
+    return role if await records.locked_record(transaction) is None else ClusterRole.STANDBY
+
+
+async def _end_role(instance: Instance, then: ClusterRole) -> None:
+    """Give the cluster a role, unless it applies backups."""
+
+    async def choose(transaction: Transaction, role: ClusterRole) -> ClusterRole:
+        return then if await records.locked_record(transaction) is None else role
+
+    await change_role(instance, choose)
+
+
+async def promote(instance: Instance, to_us: int) -> int:
+    """Let the cluster take writes, after a standby has applied what there is up to `to_us`, or all of it for 0.
+
+    Return the moment up to which it has the other cluster's commits. A demoted cluster has all, and returns 0.
+    Raises: 55000 for a cluster that never was a standby, 22023 for a moment that cannot be had.
+    """
+    _check_version(instance)
+    coordinator, moment_us = instance.store.coordinator, 0
+    if await records.read_record(coordinator) is not None:
+        await records.ask_promotion(coordinator, to_us)
+        moment_us = (await records.wait_for_promotion(instance)).applied_us
+    elif instance.live.role is ClusterRole.DEMOTED:
+        if to_us:
+            raise QueryError("a demoted cluster cannot go back to a moment", "22023", hint="Leave out --to.")
+    elif (last := await _promoted(instance)) is not None:
+        moment_us = last.applied_us
+        if 0 < to_us < moment_us:
+            raise QueryError("this cluster is promoted already, to a later moment", "22023")
+    elif instance.live.role is ClusterRole.PRIMARY:
+        raise QueryError("this cluster is neither a standby nor demoted", "55000")
+    await _end_role(instance, ClusterRole.PRIMARY)
+    return moment_us
+
+
+async def _promoted(instance: Instance) -> records.Record | None:
+    return records.record_in(await instance.store.coordinator.read_latest(records.PROMOTED_KEY))
+
+
+async def take_over(instance: Instance) -> str:
+    """At the controller: claim the place that a promoted cluster has followed, back up to it, and return it.
+
+    This returns after the first backup, because a new standby could only follow the old cluster before.
+    """
+    last = await _promoted(instance)
+    if last is None or instance.live.role is not ClusterRole.PRIMARY:
+        raise QueryError("only a standby that was promoted can take a place over", "55000")
+    archive, cluster = await _open(last.place, last.key_file), LocalCluster(instance)
+    backups, oracle = await archive.backups(), instance.store.coordinator.oracle
+    while backups and 0 <= backups[-1].until - await oracle.next() < _AHEAD_MAX_US:
+        await instance.clock.sleep(_AGAIN_SECONDS)
+    hold = f"{archive.header.place}+{archive.token()}"
+    held = await cluster.hold(hold)
+    try:
+        await ownership.admit(archive, backups, held, take_over=True)
+    finally:
+        await cluster.release(hold)
+    chosen = {"backup.destination": last.place, "backup.key_file": last.key_file}
+    await change_settings(instance, lambda settings: settings | chosen)
+    await _backup_from(instance, archive, held.timestamp)
+    return last.place
+
+
+async def demote(instance: Instance) -> int:
+    """At the controller: stop the writes of clients, make a last backup, and return its moment. It has every commit.
+
+    Raises: 55000 for a standby or a cluster without backups, and what a backup raises.
+    """
+    _check_version(instance)
+    config = instance.config.backup
+    if instance.live.role is ClusterRole.STANDBY:
+        raise _is_standby()
+    if not config.destination:
+        hint = "Name the place that the standby follows: ALTER SYSTEM SET backup.destination = '...'"
+        raise QueryError("this cluster has no place for its last backup", "55000", hint=hint)
+    archive = await _open(config.destination, config.key_file)  # writes go on if the place is away
+
+    async def stop_writes(_: Transaction, role: ClusterRole) -> ClusterRole:
+        if role is ClusterRole.STANDBY:
+            raise _is_standby()
+        return ClusterRole.DEMOTED
+
+    stopped = await change_role(instance, stop_writes)
+    try:
+        last = await _backup_from(instance, archive, stopped)
+    except DatabaseError as error:
+        error.hint = "The cluster takes no writes now. Demote it again, or call the switch off with `standby promote`."
+        raise
+    if instance.live.role is not ClusterRole.DEMOTED:
+        raise QueryError("the cluster was promoted again meanwhile", "55000")
+    return last.time_us
+
+
+async def _backup_from(instance: Instance, archive: Archive, earliest: Timestamp) -> Backup:
+    """Make a backup that is not older than a timestamp. One that is under way, or was interrupted, may be older."""
+    cluster = LocalCluster(instance)
+    while True:
+        try:
+            made = await creation.create(cluster, archive)
+        except DatabaseError as error:
+            if error.sqlstate != "55006":
+                raise
+            await instance.clock.sleep(_AGAIN_SECONDS)
+        else:
+            if made.until >= earliest:
+                return made
+
+
+async def _open(place: str, key_file: str) -> Archive:
+    from shardforge.backup.place import StoredPlace  # few nodes need its library
+
+    return await Archive.open(StoredPlace(place), Path(key_file) if key_file else None)
+
+
+def _is_standby() -> QueryError:
+    return QueryError("this cluster is a standby, and cannot be demoted", "55000")
+
+
+def _check_version(instance: Instance) -> None:
+    if not instance.store.coordinator.client.host.gate.allows(ClusterVersion.V0_5):
+        hint = "Upgrade all nodes first."
+        raise QueryError(f"a standby needs cluster version {ClusterVersion.V0_5.label}", "55000", hint=hint)

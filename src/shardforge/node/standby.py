@@ -1,0 +1,115 @@
+"""A node's answers to `shardforge standby`, and what the status and the metrics tell of a standby cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from shardforge.backup.standby import roles
+from shardforge.backup.standby.record import RECORD_KEY, Record, read_record, record_in
+from shardforge.config.live import ClusterRole, LiveConfig
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.rpc.calls import NOTHING, Calls, Method
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.instance import Instance
+
+T = TypeVar("T")
+
+LONGEST_SECONDS: Final = 86400.0
+"""A full backup, or the applying of one, may be among the steps."""
+FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING, since=ClusterVersion.V0_5)
+PROMOTE: Final = Method("standby.promote", int, int, LONGEST_SECONDS, ClusterVersion.V0_5)
+TAKE_OVER: Final = Method("standby.take_over", NOTHING, str, LONGEST_SECONDS, ClusterVersion.V0_5)
+DEMOTE: Final = Method("standby.demote", NOTHING, int, LONGEST_SECONDS, ClusterVersion.V0_5)
+METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE)
+
+
+class StandbyOperations:
+    """Changes the cluster's role when an operator asks, and tells of it."""
+
+    def __init__(self, live: LiveConfig, calls: Calls, instance: Callable[[], Instance | None]) -> None:
+        self._live = live
+        self._instance = instance
+        self._record: Record | None = None
+        """The record as it was last seen. It cannot be read at once while a backup is committed."""
+        calls.answer(FOLLOW, lambda asked: self._carry_out(lambda instance: roles.follow(instance, *asked)))
+        calls.answer(PROMOTE, lambda to_us: self._carry_out(lambda instance: roles.promote(instance, to_us)))
+        # Backups are made at the controller, where these two take turns with the scheduled ones.
+        calls.serve(TAKE_OVER, lambda _: self._carry_out(roles.take_over))
+        calls.serve(DEMOTE, lambda _: self._carry_out(roles.demote))
+
+    async def _carry_out(self, change: Callable[[Instance], Awaitable[T]]) -> T:
+        """Take a change to its end although the caller leaves. Raises: 57P03 if the incarnation ends first."""
+        instance = self._instance()
+        if instance is None:
+            raise _not_serving()
+        results: list[T] = []
+        failures: list[DatabaseError] = []
+
+        async def work(instance: Instance) -> None:
+            try:
+                results.append(await change(instance))
+            except DatabaseError as error:
+                failures.append(error)
+
+        task = instance.spawn(work(instance))
+        await asyncio.wait({task})
+        if task.cancelled():
+            raise _not_serving()
+        task.result()
+        if failures:
+            raise failures[0]
+        return results[0]
+
+    def status(self) -> dict[str, Any]:
+        """The keys `role` and `standby` of the status document. Only the controller knows the second."""
+        return {"role": self._live.role.value, "standby": self._progress()}
+
+    def metrics(self) -> dict[str, float]:
+        """The metrics of a standby, at its controller."""
+        found = self._progress()
+        if found is None:
+            return {}
+        behind = found["behind_seconds"]
+        return {
+            "standby_delay_seconds": found["delay_seconds"],
+            "standby_failing": int(found["error"] is not None),
+            **({} if behind is None else {"standby_behind_seconds": behind}),
+        }
+
+    def _progress(self) -> dict[str, Any] | None:
+        instance = self._instance()
+        if instance is None or self._live.role is not ClusterRole.STANDBY:
+            self._record = None
+            return None
+        coordinator = instance.store.coordinator
+        if coordinator.router.shard_of(RECORD_KEY).local is None:
+            self._record = None
+        elif (newest := coordinator.try_newest(RECORD_KEY)) is not None:
+            self._record = record_in(newest[1])
+        return None if self._record is None else _described(self._record, instance.clock.wall_us())
+
+
+def _described(record: Record, now_us: int) -> dict[str, Any]:
+    return {
+        "place": record.place,
+        "moment_us": record.applied_us or None,
+        "newest_backup_us": record.newest_us or None,
+        "behind_seconds": round(max(0, now_us - record.applied_us) / 1e6, 1) if record.applied_us else None,
+        "delay_seconds": record.delay_seconds,
+        "promoting": record.promoting,
+        "error": record.error or None,
+    }
+
+
+async def replayed_us(instance: Instance) -> int:
+    """The moment up to which a standby has the other cluster's commits, or 0."""
+    record = await read_record(instance.store.coordinator)
+    return 0 if record is None else record.applied_us
+
+
+def _not_serving() -> ConsensusError:
+    return ConsensusError("this node does not serve at present", hint="Try again in a moment.")

@@ -1,0 +1,172 @@
+"""A cluster that has stopped its writes commits nothing for a client after the timestamp that it has named."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from shardforge.config.live import ClusterRole
+from shardforge.shard.calls.messages import ChangeRow, OnePhaseCommit, Prewrite
+from shardforge.sql.catalog.sharing import reserves
+from shardforge.sql.session.cluster import system_settings
+from shardforge.txn.commit import CommitProcess
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.lone_change import LoneChange
+from shardforge.txn.write_gate import WriteGate
+from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
+from tests.sim.commits.lone_scenes import ADD, warm_up
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Held, SceneClient
+
+MODES = "SELECT pg_is_in_recovery(), current_setting('in_hot_standby'), current_setting('transaction_read_only')"
+
+
+def become(s: Stage, role: ClusterRole) -> asyncio.Task[Any]:
+    async def choose(_transaction: Transaction, _role: ClusterRole) -> ClusterRole:
+        return role
+
+    return s.cluster[1].begin(system_settings.change_role(s.cluster[1].instance, choose))
+
+
+async def expect_all_before(s: Stage, stopped: int) -> None:
+    """A backup at that timestamp would have all that the table has."""
+    await moment()
+    coordinator, found = s.cluster[1].store.coordinator, []
+    for timestamp in (stopped, await coordinator.oracle.next()):
+        past = coordinator.begin_past(timestamp)
+        found.append([pair async for chunk in past.scan(b"", b"s") for pair in chunk])
+        await past.rollback()
+    assert found[0], "the rows were not read"
+    assert found[0] == found[1], "a commit came after the writes had stopped"
+
+
+async def stop_around(s: Stage, held: Held, work: asyncio.Future[Any]) -> None:
+    """Stop the writes while a commit is held back, which then goes on."""
+    await held.caught()
+    stopping = become(s, ClusterRole.DEMOTED)
+    await asyncio.wait([stopping], timeout=0.3)
+    held.release()
+    await work
+    await expect_all_before(s, await stopping)
+
+
+async def a_commit_is_under_way(s: Stage) -> None:
+    await stop_around(s, s.hold(Prewrite), s.client.start(*s.both))
+    await s.expect(1, s.a, s.b)
+
+
+async def a_lone_change_is_under_way(s: Stage) -> None:
+    await warm_up(s.client, s.a)
+    await stop_around(s, s.hold(ChangeRow), asyncio.ensure_future(outcome_of_lone_change(s.client, s.a)))
+
+
+async def outcome_of_lone_change(client: SceneClient, row: int) -> object:
+    [outcome] = await asyncio.gather(client.rows(ADD, 1, row), return_exceptions=True)
+    return getattr(outcome, "sqlstate", outcome)
+
+
+async def an_open_transaction_holds_the_row_of_a_lone_change(s: Stage) -> None:
+    await warm_up(s.client, s.a)
+    await s.other.run("BEGIN", add(s.a))
+    change = asyncio.ensure_future(outcome_of_lone_change(s.client, s.a))
+    await moment()
+    stopping = become(s, ClusterRole.DEMOTED)
+    await asyncio.wait([stopping], timeout=3)
+    assert stopping.done(), "an idle transaction keeps the writes from stopping"
+    assert await change == "25006"
+    assert await s.other.outcome("COMMIT") == "25006"
+    await expect_all_before(s, stopping.result())
+
+
+async def a_process_is_paused_amid_its_commit(s: Stage) -> None:
+    held = s.hold(OnePhaseCommit, count=None)
+    outcome = await s.start(held, "BEGIN", add(s.a), "COMMIT")
+    s.cluster.pause(CLIENT)
+    stopped = await become(s, ClusterRole.DEMOTED)
+    held.release()
+    s.cluster.resume(CLIENT)
+    assert await outcome != "ok"
+    await expect_all_before(s, stopped)
+
+
+async def a_process_is_cut_off_and_comes_back(s: Stage) -> None:
+    await s.client.run("BEGIN", add(s.a))
+    s.cluster.cut(CLIENT, 1, 2, 3)
+    stopped = await become(s, ClusterRole.DEMOTED)
+    s.cluster.heal()
+    assert await s.client.outcome("COMMIT") != "ok"
+    await s.cluster.crash(CLIENT)
+    await s.cluster.restart(CLIENT)
+    assert await (await s.cluster.session(CLIENT)).outcome(add(s.a)) == "25006"
+    await expect_all_before(s, stopped)
+
+
+async def an_open_transaction_sets_a_sequence(s: Stage) -> None:
+    await s.client.run("CREATE SEQUENCE numbers", "BEGIN", read(s.a))
+    await become(s, ClusterRole.DEMOTED)
+    assert await s.client.outcome("SELECT setval('numbers', 7)") == "25006"
+
+
+async def sessions_follow_the_role(s: Stage) -> None:
+    await s.client.run("CREATE SEQUENCE numbers", "CREATE TEMP TABLE own (n int)", add(s.a, 0))
+    await become(s, ClusterRole.STANDBY)
+    for client in (s.client, await s.cluster.session(2)):
+        assert await client.rows(MODES) == [(True, "on", "on")]
+        assert await client.outcome("BEGIN READ WRITE") == "0A000"
+        await client.run("ROLLBACK")
+    for write in (
+        add(s.a),
+        f"{read(s.a)} FOR UPDATE",
+        "INSERT INTO own VALUES (1)",
+        "CREATE TABLE other (n int)",
+        "CREATE ROLE other",
+        "COPY t FROM STDIN",
+        "SELECT nextval('numbers')",
+        "SELECT lo_create(0)",
+        "SELECT pg_logical_emit_message(false, 'a', 'b')",
+        "NOTIFY news",
+        "ANALYZE t",
+    ):
+        assert await s.client.outcome(write) == "25006", write
+    await s.client.run("ALTER SYSTEM SET statement_timeout = '1min'", read(s.a))
+    assert await s.client.outcome(add(s.a)) == "25006"
+    await become(s, ClusterRole.PRIMARY)
+    assert await s.client.rows(MODES) == [(False, "off", "off")]
+    await s.client.run(add(s.a))
+    await s.expect(1, s.a)
+
+
+MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
+    (a_commit_is_under_way, system_settings._take_role, "await instance.store.coordinator.write_gate.drained()", ""),
+    (a_commit_is_under_way, system_settings.change_role, "await membership.calls.everywhere(", "("),
+    (
+        a_lone_change_is_under_way,
+        LoneChange.send,
+        "not self._coordinator.write_gate.try_enter(self.txn, self)",
+        "False",
+    ),
+    (an_open_transaction_holds_the_row_of_a_lone_change, WriteGate.drained, "waiting.withdraw()", "pass"),
+    (
+        an_open_transaction_holds_the_row_of_a_lone_change,
+        CommitProcess._begin,
+        "self._transaction.passes_gate",
+        "False",
+    ),
+    (an_open_transaction_sets_a_sequence, reserves.update_position, "passes_gate = True", "passes_gate = False"),
+]
+SCENES = [sessions_follow_the_role, a_process_is_paused_amid_its_commit, a_process_is_cut_off_and_comes_back]
+
+
+@pytest.mark.parametrize("scene", [*SCENES, *dict.fromkeys(mutant[0] for mutant in MUTANTS)])
+def test_a_read_only_cluster_commits_nothing_for_clients(scene: Scene) -> None:
+    play(scene)
+
+
+@pytest.mark.mutant
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
+def test_a_leaking_gate_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
+    assert_fails(scene, mutated(function, old, new))
