@@ -11,6 +11,7 @@ from shardforge.backup.standby.record import RECORD_KEY, Record, read_record, re
 from shardforge.config.live import ClusterRole, LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import NOTHING, Calls, Method
+from shardforge.telemetry.counters import Labelled
 from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
@@ -68,17 +69,15 @@ class StandbyOperations:
         """The keys `role` and `standby` of the status document. Only the controller knows the second."""
         return {"role": self._live.role.value, "standby": self._progress()}
 
-    def metrics(self) -> dict[str, float]:
-        """The metrics of a standby, at its controller."""
-        found = self._progress()
-        if found is None:
-            return {}
-        behind = found["behind_seconds"]
-        return {
-            "standby_delay_seconds": found["delay_seconds"],
-            "standby_failing": int(found["error"] is not None),
-            **({} if behind is None else {"standby_behind_seconds": behind}),
+    def metrics(self) -> dict[str, Labelled]:
+        """The metrics of a standby. They have samples only at its controller."""
+        found = self._progress() or {}
+        values = {
+            "standby_behind_seconds": found.get("behind_seconds"),
+            "standby_delay_seconds": found.get("delay_seconds"),
+            "standby_failing": found["error"] is not None if found else None,
         }
+        return {name: Labelled((), {} if value is None else {(): value}) for name, value in values.items()}
 
     def _progress(self) -> dict[str, Any] | None:
         instance = self._instance()
