@@ -84,6 +84,30 @@ groups:
         annotations:
           summary: "Many logins to {{ $labels.job }} fail. error.log has their addresses."
   # Only the controller has these metrics. The rules drop its instance, so that an alert outlasts a change of controller.
+  - name: shardforge-backups
+    rules:
+      - alert: ShardForgeBackupFails
+        expr: max by (job) (shardforge_backup_failing) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backups of {{ $labels.job }} fail. shardforge cluster status shows the error."
+      # Backups that commands make have no interval, and are late after a day.
+      - alert: ShardForgeBackupLate
+        expr: >-
+          max by (job) (shardforge_backup_age_seconds)
+          > (2 * max by (job) (shardforge_backup_interval_seconds) + 300
+          or 0 * max by (job) (shardforge_backup_age_seconds) + 26 * 3600)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+      - alert: ShardForgeNoBackup
+        expr: max by (job) (shardforge_backup_missing) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no backup. ALTER SYSTEM SET backup.destination has the cluster make them."
   - name: shardforge-replication
     rules:
       - alert: ShardForgeSlotInactive

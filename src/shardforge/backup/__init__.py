@@ -4,7 +4,8 @@
     archive   the chain of backups in a place, and their files
     blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
     ownership the cluster that may write to a place
-    creation  makes one backup, or one at intervals
+    creation  makes one backup
+    schedule  makes them at intervals, in the controller or in `backup run`
     state     combines several backups into the state at one moment
     cutting   cuts the blocks of such a state into pages
     recovery  restores such a state into a cluster
@@ -13,7 +14,7 @@
     gauge     progress, for progress bars
     patience  calls that outlive the loss of a node
 
-These modules run in the process that makes the backup, not in a node. `Cluster` is the interface through which they
+These modules run in the process that makes the backup, node or not. `Cluster` is the interface through which they
 call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.
 
     by_workers    has bulk workers read the files of a backup, and write those of a restore

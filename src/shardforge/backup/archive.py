@@ -86,6 +86,8 @@ class Started(msgspec.Struct, frozen=True):
     """These two are as in `Backup`."""
     keep_seconds: float = 0.0
     """For how long the cluster is to keep every change afterwards, whoever finishes the backup."""
+    scheduled: bool = False
+    """Whether the process is the cluster's controller. The next controller need not wait for it."""
 
 
 class File(msgspec.Struct, frozen=True):

@@ -40,6 +40,11 @@ def newest_protection(place: str) -> str:
     return f"{place}=newest"
 
 
+def scheduled_protection(place: str) -> str:
+    """The beginning of the names under which the controller's attempts at a place keep what they read."""
+    return f"{place}+scheduled-"
+
+
 def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: ProtectedTimestamp) -> ProtectedTimestamp:
     """The protection that `Cluster.keep` leaves where there was one. It gives up no version that a place still lacks.
 

@@ -33,6 +33,7 @@ from shardforge.backup.cluster import (
     Page,
     full_protection,
     newest_protection,
+    scheduled_protection,
 )
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.ownership import admit, check_claim
@@ -76,34 +77,43 @@ async def create(
     full: bool = False,
     take_over: bool = False,
     keep_seconds: float = 0.0,
+    scheduled: bool = False,
     progress: Progress = silent,
 ) -> Backup:
     """Make a backup of this moment; of what changed since the last one, if that is known and not `full`.
 
     `keep_seconds`: for so long the cluster keeps every change, so that the next backup lets any moment be restored.
     `take_over`: the place may be another cluster's. Without it, that raises ForeignPlaceError.
+    `scheduled`: this process is the controller, so no earlier controller is at work any more.
     """
     name = archive.header.place
     if name in _making:
         raise QueryError("this process is making a backup there", "55006")
     _making.add(name)
     try:
-        return await _make(cluster, archive, full or take_over, take_over, keep_seconds, progress)
+        return await _make(cluster, archive, full or take_over, take_over, keep_seconds, scheduled, progress)
     finally:
         _making.discard(name)
 
 
 async def _make(
-    cluster: Cluster, archive: Archive, full: bool, take_over: bool, keep_seconds: float, progress: Progress
+    cluster: Cluster,
+    archive: Archive,
+    full: bool,
+    take_over: bool,
+    keep_seconds: float,
+    scheduled: bool,
+    progress: Progress,
 ) -> Backup:
     began = time.monotonic()
     name = archive.header.place
-    hold = f"{name}+{archive.token()}"  # its own: an attempt that was given up may still be heard of
+    prefix = scheduled_protection(name) if scheduled else f"{name}+"
+    hold = prefix + archive.token()  # its own: an attempt that was given up may still be heard of
     backups = await archive.backups()
     held, has_changes = await _hold(cluster, hold, wants_changes=bool(keep_seconds))
     try:
         claim = await admit(archive, backups, held, take_over=take_over)
-        place = await _unfinished(cluster, archive, held, resumes=not take_over)
+        place = await _unfinished(cluster, archive, held, resumes=not take_over, scheduled=scheduled)
     except QueryError:
         await patient(lambda: cluster.release(hold))
         raise
@@ -111,7 +121,7 @@ async def _make(
         place = await _begin(archive, hold, held, keep_seconds or held.keep_seconds, full=full, has_changes=has_changes)
     else:
         await patient(lambda: cluster.release(hold))
-        await _sign(archive, place, os.getpid())
+        await _sign(archive, place, os.getpid(), scheduled=scheduled)
     started = place.started
     renewing = asyncio.ensure_future(_renew_protection(cluster, started))
     try:
@@ -162,12 +172,12 @@ async def _keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own
     await patient(lambda: cluster.keep(name, until, seconds or DELETIONS_SECONDS, versions=bool(seconds), since=since))
 
 
-async def _sign(archive: Archive, place: _Place, process: int) -> None:
+async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: bool = False) -> None:
     """Note which process of this machine makes the backup, if the place takes that soon."""
 
     async def write() -> None:
         with suppress(DatabaseError):  # some places let nothing be replaced
-            signed = replace(place.started, host=socket.gethostname(), process=process)
+            signed = replace(place.started, host=socket.gethostname(), process=process, scheduled=scheduled)
             await archive.write(f"{place.id}/started", signed)
 
     writing = asyncio.ensure_future(write())
@@ -177,7 +187,9 @@ async def _sign(archive: Archive, place: _Place, process: int) -> None:
         writing.cancel()
 
 
-async def _unfinished(cluster: Cluster, archive: Archive, held: Held, *, resumes: bool) -> _Place | None:
+async def _unfinished(
+    cluster: Cluster, archive: Archive, held: Held, *, resumes: bool, scheduled: bool
+) -> _Place | None:
     """The cluster's backup that was interrupted, if it `resumes` one and its moment can still be read.
 
     Raises QueryError 55006 while it is made.
@@ -185,7 +197,8 @@ async def _unfinished(cluster: Cluster, archive: Archive, held: Held, *, resumes
     found = None
     now = time.time_ns() // 1000
     for name, started in (await archive.unfinished()).items():
-        if started is not None and started.process != NOBODY:
+        is_inherited = scheduled and started is not None and started.scheduled and started.cluster == held.cluster
+        if started is not None and started.process != NOBODY and not is_inherited:
             is_local = started.host == socket.gethostname()
             began_us = Timeline(started.timeline).time_of(started.wanted.until)
             if not is_local and now - began_us < OTHERS_SECONDS * 1_000_000:
@@ -196,7 +209,9 @@ async def _unfinished(cluster: Cluster, archive: Archive, held: Held, *, resumes
         if f"{name}/manifest" in sizes:
             continue  # its process has finished it since the first listing
         resumed = None
-        if resumes and not found and started is not None and _is_own(started.cluster, held):
+        # A file that the last controller has sent may yet arrive, and must not replace one of the same name.
+        is_worth_it = not scheduled or any(file.endswith(".sfb") for file in sizes)
+        if resumes and is_worth_it and not found and started is not None and _is_own(started.cluster, held):
             resumed = await _resumed(cluster, archive, name, started, sizes)
         if resumed is None:
             await archive.discard(sorted(sizes))
@@ -300,6 +315,7 @@ async def _begin(
         Timeline(held.timeline).between(since, until),
         held.cluster,
         keep_seconds,
+        scheduled=hold.startswith(scheduled_protection(archive.header.place)),
     )
     made = id_of(until)
     await archive.write(f"{made}/started", started)

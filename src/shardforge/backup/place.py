@@ -43,6 +43,10 @@ _SMALL_BYTES: Final = 256 << 10
 _STAGED: Final = re.compile(r"#\d+$")
 """The end of the name of a file that is being written. obstore does not list such files."""
 _REASON: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
+_URL_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*:[^/\s]*@|\?\w[^\s)\"']*")
+_SECRET_VARIABLE: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
+_SECRET_LENGTH_MIN: Final = 6
+"""A shorter value would match parts of ordinary words."""
 
 T = TypeVar("T")
 
@@ -105,7 +109,7 @@ class StoredPlace:
                 self._folder.mkdir(0o700, parents=True, exist_ok=True)
                 self._store = LocalStore(self._folder)
         except (BaseError, OSError, ValueError) as error:
-            raise StorageError(f"{destination} cannot be used: {error}") from error
+            raise StorageError(f"{destination} cannot be used: {without_credentials(str(error))}") from error
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object, and replace an older one of that name."""
@@ -220,6 +224,14 @@ def _remove_if_empty(folder: Path) -> None:
             folder.rmdir()
 
 
+def without_credentials(text: str) -> str:
+    """An error's text without the passwords and queries of its URLs, and without the secrets of the environment."""
+    for name, value in os.environ.items():
+        if len(value) >= _SECRET_LENGTH_MIN and _SECRET_VARIABLE.fullmatch(name):
+            text = text.replace(value, "...")
+    return _URL_SECRETS.sub("", text)
+
+
 def _failure(doing: str, error: Exception) -> StorageError:
     text = str(error).partition("\n\nDebug source")[0].strip()
     if "No space left" in text:
@@ -227,6 +239,7 @@ def _failure(doing: str, error: Exception) -> StorageError:
     # The rest of a store's answer may repeat the request, with its credentials.
     told = _REASON.search(text)
     reason = ": ".join(filter(None, told.groups())) if told else " ".join(text.split())
+    reason = without_credentials(reason)
     if isinstance(error, PermissionDeniedError | PermissionError) or f"(os error {errno.EACCES})" in text:
         return StorageError(f"{doing}: {reason}", "42501")
     return StorageError(f"{doing}: {reason}")

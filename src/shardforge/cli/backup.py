@@ -6,12 +6,10 @@ import asyncio
 import json
 import logging
 import os
-import re
 import secrets
 import signal
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import groupby
@@ -25,12 +23,13 @@ from rich.table import Table
 
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, with_remote, with_tls
+from shardforge.config import values
 from shardforge.errors import DatabaseError, QueryError
 
 if TYPE_CHECKING:
     from shardforge.backup.archive import Archive, Backup
+    from shardforge.backup.schedule.series import Spans
     from shardforge.client import AsyncClient
-    from shardforge.client.backups import RemoteCluster
 
 app = typer.Typer(help="Make backups of a running cluster, and look after them.", no_args_is_help=True)
 
@@ -43,7 +42,8 @@ TakeOver = Annotated[
 ]
 
 EXIT_DAMAGED = 1
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
+RUN_OUTAGE_SECONDS = 600.0
+"""The cluster cannot tell a `backup run` that was ended from one that fails, so it waits less than for its own."""
 
 T = TypeVar("T")
 
@@ -56,10 +56,10 @@ def _client(remote: Remote) -> AsyncClient:
 
 def seconds_in(text: str) -> int:
     """A duration such as 90s, 10m, 12h, 7d or 2w, in seconds."""
-    match = re.fullmatch(r"(\d+)\s*([smhdw])", text.strip())
-    if match is None or int(match[1]) == 0:
-        raise typer.BadParameter(f'"{text}" is no duration such as 10m, 12h or 7d')
-    return int(match[1]) * _UNITS[match[2]]
+    try:
+        return values.seconds_in(text)
+    except ValueError:
+        raise typer.BadParameter(f'"{text}" is no duration such as 10m, 12h or 7d') from None
 
 
 def moment_in(text: str) -> datetime:
@@ -169,43 +169,46 @@ def run_(
 
 
 async def _repeat(destination: str, key_file: Path | None, remote: Remote, every: int, keep: int) -> None:
-    from shardforge.backup.ownership import ForeignPlaceError
+    from shardforge.backup.schedule.rules import Terms
+    from shardforge.backup.schedule.series import Series
     from shardforge.client.backups import RemoteCluster
 
-    archive = await _archive(destination, key_file, create=True)
-    loop = asyncio.get_running_loop()
-    stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, stop.set)
+    opening = partial(_archive, destination, key_file, create=True)
+    await opening()  # a wrong place or key ends the command
     async with _client(remote) as client:
-        cluster = RemoteCluster(client.call)
-        while not stop.is_set():
-            began = loop.time()
-            making = asyncio.ensure_future(_once(cluster, archive, every, keep))
-            stopping = asyncio.ensure_future(stop.wait())
-            await asyncio.wait({making, stopping}, return_when=asyncio.FIRST_COMPLETED)
-            if not making.done():
-                making.cancel()  # the next run goes on with it
-                await asyncio.wait({making})
-            stopping.cancel()
-            if not making.cancelled() and (error := making.exception()) is not None:
-                if isinstance(error, ForeignPlaceError) or not isinstance(error, DatabaseError):
-                    raise error
-                typer.echo(f"shardforge: {error} (the next attempt is in {every} s)", err=True)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(stop.wait(), max(0.0, began + every - loop.time()))
+        terms = Terms(every, keep, RUN_OUTAGE_SECONDS)
+        series = Series(RemoteCluster(client.call), opening, terms, _Printer(), lambda: time.time_ns() // 1000)
+        running = asyncio.create_task(series.run())
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, running.cancel)  # the next run goes on with a backup
+        await asyncio.wait({running})
+        if not running.cancelled():
+            running.result()
 
 
-async def _once(cluster: RemoteCluster, archive: Archive, every: int, keep: int) -> None:
-    from shardforge.backup.creation import create as make
-    from shardforge.backup.upkeep import prune as remove
+class _Printer:
+    """Prints what the series of `backup run` does."""
 
-    made = await make(cluster, archive, keep_seconds=3 * every + 600)
-    typer.echo(_line(made))
-    if keep:
-        now_us = min(made.time_us, time.time_ns() // 1000)  # one clock that is ahead removes nothing
-        for backup in await remove(archive, now_us - keep * 1_000_000):
+    def opened(self, place: str) -> None:
+        """The place's id is of no use to the reader."""
+
+    def made(self, backup: Backup, spans: Spans) -> None:
+        typer.echo(_line(backup))
+
+    def failed(self, error: DatabaseError, pause: float | None) -> None:
+        from shardforge.backup.ownership import ForeignPlaceError
+
+        if isinstance(error, ForeignPlaceError):
+            raise error
+        then = "the attempt goes on" if pause is None else f"the next attempt is in {pause:.0f} s"
+        typer.echo(f"shardforge: {error} ({then})", err=True)
+
+    def pruned(self, removed: Sequence[str], spans: Spans) -> None:
+        for backup in removed:
             typer.echo(f"backup {backup} is removed")
+
+    def not_pruned(self, error: DatabaseError) -> None:
+        typer.echo(f"shardforge: the backups are not pruned: {error}", err=True)
 
 
 @app.command()

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
 from rich import box
 from rich.table import Column, Table
+from rich.text import Text
 
 from shardforge.cli.standby import shown_moment
 
 LISTED_MAX = 20
 """The status lists this many shards at most."""
+SPANS_LISTED = 3
 ALIKE_MAX = 3
 """More replicas of one node with the same kind of problem share a line."""
 
@@ -40,6 +43,8 @@ def summary(found: dict[str, Any]) -> Table:
         table.add_row(*row)
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
+    for name, text in _backups(found.get("backups")):
+        table.add_row(name, Text(text))
     for link in found.get("cut_links", ()):
         table.add_row(f"link from {link['source']} to {link['target']}", link["state"])
     for node in found["nodes"]:
@@ -66,6 +71,33 @@ def _role(found: dict[str, Any]) -> list[tuple[str, str]]:
         rows.append(("has commits up to", shown_moment(standby["moment_us"])))
         rows.append(("behind", f"{standby['behind_seconds']:.0f} s{delay}"))
     return [*rows, ("standby's last error", standby["error"])] if standby["error"] else rows
+
+
+def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:
+    """The lines about backups. Only a controller tells of them."""
+    if backups is None:
+        return []
+    schedule = f"every {backups['every_seconds']} s" + (f" to {to}" if (to := backups["destination"]) else "")
+    last = f"the last one is of {_time(backups['last_backup'])}" if backups["last_backup"] else "there is none"
+    state = {
+        "on": f"{schedule}; {last}",
+        "failing": f"FAILING since {_time(backups['failing_since'])}: {schedule}; {last}",
+        "off": f"not scheduled; {last}",
+        "standby": "none while this cluster is a standby",
+    }
+    lines = [("backups", state[backups["state"]])]
+    for span in backups["moments"][-SPANS_LISTED:]:
+        end = "" if span["from"] == span["to"] else f" to {_time(span['to'])}"
+        lines.append(("can be restored", f"{_time(span['from'])}{end}"))
+    if backups["moments"][:-SPANS_LISTED]:
+        lines.insert(1, ("can be restored", "earlier moments, which `shardforge backup list` shows"))
+    if error := backups["last_error"]:
+        lines.append(("last backup error", f"{_time(error['at'])}: {error['message'] or error['sqlstate']}"))
+    return lines
+
+
+def _time(iso: str | None) -> str:
+    return "" if iso is None else datetime.fromisoformat(iso).astimezone().isoformat(" ", "seconds")
 
 
 def _version(found: dict[str, Any]) -> str:

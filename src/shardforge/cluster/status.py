@@ -92,6 +92,7 @@ def document(
     machines_ever: int = 0,
     version: ClusterVersion = NEWEST,
     links: Mapping[Link, bool] | None = None,
+    backups: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """The whole document. `links`: see `Connectivity.faults`."""
     links = links or {}
@@ -113,6 +114,7 @@ def document(
         "unavailable_shards": sum(not shard["available"] for shard in described),
         "cut_links": [{**link._asdict(), "state": "cut" if cut else "probation"} for link, cut in links.items()],
         "events": list(events),
+        "backups": backups,
     }
     health, summary = _verdict(found, staying, in_words(links))
     return found | {"health": health, "summary": summary}
@@ -212,8 +214,17 @@ def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[s
     }
 
 
+def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
+    """The document without values of rows, and without what tells where the backups are."""
+    backups = status.get("backups")
+    if backups is not None:
+        error = backups["last_error"]
+        backups = backups | {"destination": None, "last_error": error and error | {"message": None}}
+    return without_row_keys(status) | {"backups": backups}
+
+
 def without_row_keys(status: dict[str, Any]) -> dict[str, Any]:
-    """The document for anybody: the bounds of shards name tables and indexes, and no values of rows."""
+    """The document in which the bounds of shards name tables and indexes, and no values of rows."""
     shards = [
         shard | {edge: without_values(bytes.fromhex(shard[edge])).hex() for edge in ("start", "end")}
         for shard in status["shards"]

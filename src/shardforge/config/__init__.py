@@ -7,6 +7,7 @@ nothing is guessed. `live` holds the configuration of a running node, which SIGH
 
 from shardforge.config.loading import ConfigError, load
 from shardforge.config.sections import (
+    BackupConfig,
     ClusterConfig,
     ColumnsConfig,
     Config,
@@ -24,6 +25,7 @@ from shardforge.config.values import MIB, join_address, size_in_bytes, split_add
 
 __all__ = [
     "MIB",
+    "BackupConfig",
     "ClusterConfig",
     "ColumnsConfig",
     "Config",

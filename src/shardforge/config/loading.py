@@ -22,6 +22,8 @@ CERTIFICATE_FILES: Final = {
 """The files in the folder `security.certs`, by the keys that they stand for."""
 SECRET_FILES: Final = {"tls_certificate": "tls.crt", "tls_key": "tls.key"}
 """The names in a Secret of Kubernetes, as cert-manager fills it."""
+_NEVER_SHOWN: Final = ("password", "destination", "key_file")
+"""A wrong value of these keys may be a secret."""
 
 
 class ConfigError(QueryError):
@@ -122,7 +124,7 @@ def with_value(config: Config, source: str, section: str, name: str, value: Any)
     except RuleError as error:
         raise ConfigError(f"{source}: {section}.{name}: {error}") from None
     except (ValueError, TypeError):
-        shown = "" if name == "password" else f" = {value!r}"
+        shown = "" if name in _NEVER_SHOWN else f" = {value!r}"
         raise ConfigError(f"{source}: {section}.{name}{shown}: expected {metadata['expected']}") from None
     return replace(config, **{section: replace(part, **{name: checked})})
 

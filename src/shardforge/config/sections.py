@@ -421,6 +421,50 @@ class VectorsConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupConfig:
+    """The backups that the cluster makes by itself."""
+
+    destination: str = key(
+        "",
+        values.destination,
+        'an absolute path or a URL like "s3://bucket/folder", without credentials: they come from the environment',
+        "Where the cluster puts its backups: an object store, or a folder that all nodes share. Empty: it makes none.",
+        SYSTEM,
+    )
+    every: str = key(
+        "10m",
+        values.duration("1d"),
+        'a duration from "1s" to "1d", like "10s" or "10m"',
+        "The time from one backup to the next. Each has every change since the one before.",
+        SYSTEM,
+    )
+    keep: str = key(
+        "",
+        lambda v: v if v == "" else values.duration("36500d")(v),
+        'a duration like "12h" or "30d", or ""',
+        "How far back moments can be restored. Older backups are removed. Empty: all stay.",
+        SYSTEM,
+    )
+    key_file: str = key(
+        "",
+        values.absolute_path,
+        'the absolute path of a file, or ""',
+        "The file on each node with whose key the backups are encrypted. Empty: they are not.",
+        SYSTEM,
+    )
+
+    @property
+    def every_seconds(self) -> int:
+        """`every` in seconds."""
+        return values.seconds_in(self.every)
+
+    @property
+    def keep_seconds(self) -> int:
+        """`keep` in seconds; 0: all backups stay."""
+        return values.seconds_in(self.keep) if self.keep else 0
+
+
+@dataclass(frozen=True, slots=True)
 class SecurityConfig:
     """The settings that decide who may connect, and how."""
 
@@ -555,6 +599,7 @@ class Config:
     sql: SqlConfig = SqlConfig()
     columns: ColumnsConfig = ColumnsConfig()
     vectors: VectorsConfig = VectorsConfig()
+    backup: BackupConfig = BackupConfig()
     security: SecurityConfig = SecurityConfig()
     monitoring: MonitoringConfig = MonitoringConfig()
 

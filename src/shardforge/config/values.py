@@ -12,6 +12,11 @@ DEFAULT_PORT = 5432
 LOCALITY_MAX = 256
 """Characters of a locality."""
 _SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
+_TIME_UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
+_STORE = (
+    r"(s3a?|gs|az|azure|abfss?)://[A-Za-z0-9._-]+"
+    r"|(az|abfss?)://[a-z0-9-]+@[a-z0-9]+\.(dfs|blob)\.[a-z.]+"  # a container of an account
+)
 
 
 def text(value: Any) -> str:
@@ -121,6 +126,41 @@ def size_in_bytes(value: Any, low: int = 0) -> int:
     if count < low:
         raise ValueError
     return count
+
+
+def seconds_in(value: Any) -> int:
+    """The seconds of a duration such as 90s, 10m, 12h, 7d or 2w; raises ValueError for 0, or if it is none."""
+    match = re.fullmatch(r"([0-9]{1,9})\s*(min|[smhdw])", text(value).strip())
+    if match is None or int(match[1]) == 0:
+        raise ValueError
+    return int(match[1]) * _TIME_UNITS[match[2]]
+
+
+def duration(longest: str) -> Callable[[Any], str]:
+    """A check for durations up to a longest one. They are kept as they were written."""
+
+    def check(value: Any) -> str:
+        if seconds_in(value) > seconds_in(longest):
+            raise ValueError
+        return text(value).strip()
+
+    return check
+
+
+def absolute_path(value: Any) -> str:
+    """A path that is the same for every process, or ""."""
+    if not re.fullmatch(r"(/[^\x00-\x1f]*)?", text(value)):
+        raise ValueError
+    return text(value)
+
+
+def destination(value: Any) -> str:
+    """A place for backups, or "". A URL has no user, password or query, which could be credentials."""
+    if re.fullmatch(rf"({_STORE})(/[^?#@\x00-\x1f]*)?", text(value)):
+        return text(value)
+    if value == "file://" or "://" in absolute_path(value.removeprefix("file://")):
+        raise ValueError
+    return text(value)
 
 
 def address(value: Any) -> str:

@@ -16,7 +16,7 @@ from shardforge import __version__
 from shardforge.cluster.health import Problems
 from shardforge.cluster.members import Member, machine_count, present
 from shardforge.cluster.plan import MOVE_SECONDS
-from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wanted, counts, document, without_row_keys
+from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wanted, counts, document, for_anybody
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
@@ -62,6 +62,7 @@ class Operations:
         controller: Callable[[], ClusterController | None],
         now: Callable[[], float],
         instance: Callable[[], Instance | None],
+        backups: Callable[[], dict[str, Any] | None],
     ) -> None:
         self._live = live
         self._identity = identity
@@ -72,6 +73,7 @@ class Operations:
         self._now = now
         self._instance = instance
         self.standby = StandbyOperations(live, calls, instance)
+        self._backups = backups
         calls.answer(STATUS, self._on_status)
         calls.serve(LOCKS, self._on_locks)
         calls.serve(LEAVE, self._on_leave)
@@ -97,9 +99,9 @@ class Operations:
         return self._own_status(controller_node, None if controller is None else await controller.tick_now())
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
-        """The status document for a command. Only an operator sees keys of rows."""
+        """The status document for a command. Only an operator sees keys of rows, and where the backups are."""
         status = await self.status()
-        return json.dumps(without_row_keys(status) if standing is Standing.UNKNOWN else status).encode()
+        return json.dumps(for_anybody(status) if standing is Standing.UNKNOWN else status).encode()
 
     async def locks(self) -> dict[str, Any]:
         """Report the holder and the waiters of each lock. Raises DatabaseError."""
@@ -221,6 +223,7 @@ class Operations:
             self._peering.book.machines_ever,
             self._peering.gate.version,
             watch.links.faults(),
+            backups=self._backups(),
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:

@@ -13,10 +13,11 @@ import logging
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from shardforge.adapters import logs
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.schedule.job import OpenArchive, ScheduledBackups, open_stored
 from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
 from shardforge.config.live import LiveConfig
@@ -91,6 +92,7 @@ class Lifecycle:
         started_us: int,
         cluster_id: str,
         machine: NodeId | None = None,
+        open_archive: OpenArchive = open_stored,
     ) -> None:
         """It starts and stops the `services`. `settings` bound what its controllers move."""
         self.services = services
@@ -127,6 +129,8 @@ class Lifecycle:
             lambda: [node for node, first in peering.book.machines.items() if first == services.host.node],
         )
         self._live = live
+        self._open_archive = open_archive
+        self._backups: ScheduledBackups | None = None
         self._cluster_id = cluster_id
         self._host = services.host
         self._peering = peering
@@ -150,6 +154,10 @@ class Lifecycle:
     def controller(self) -> ClusterController | None:
         """The cluster's controller, while this node leads the meta shard."""
         return None if self._supervisor is None else self._supervisor.controller
+
+    def backup_status(self) -> dict[str, Any] | None:
+        """The state of the cluster's backups, while this node is the controller."""
+        return None if self._backups is None else self._backups.status()
 
     async def _on_announce(self, marks: list[tuple[bytes, int]]) -> None:
         if self.controller is not None:
@@ -196,6 +204,8 @@ class Lifecycle:
             backups = LocalCluster(incarnation.instance)
             backups.serve()
             incarnation.store.while_controller(backups.cancel_abandoned)
+            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
+            incarnation.store.while_controller(self._backups.run)
             self._sessions.serve(incarnation.instance)
             self._attempted(None)
             await self._end(await self._watch(incarnation.store))
@@ -251,6 +261,7 @@ class Lifecycle:
     async def _end(self, why: str) -> None:
         """Return when the incarnation has ended, which it does though the caller be cancelled."""
         incarnation, self.incarnation = self.incarnation, None
+        self._backups = None
         if incarnation is not None:
             log.info("the sessions end, because %s", why)
             self._closing = asyncio.create_task(self._close(incarnation, why), name="end of incarnation")

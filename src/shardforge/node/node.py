@@ -19,6 +19,7 @@ from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.adapters.recursion import allow_nested_routines
 from shardforge.adapters.upstreams import LibpqUpstreams
+from shardforge.backup.schedule.job import backup_metrics
 from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
@@ -306,6 +307,7 @@ class Node:
             lambda: self.controller,
             lambda: self.clock.monotonic_ns() / 1e9,
             lambda: self.instance,
+            lambda: None if self.lifecycle is None else self.lifecycle.backup_status(),
         )
         self.safety = Safety(
             self.machine or self.id,
@@ -433,6 +435,7 @@ class Node:
             **memory_metrics(self.lifecycle.budget),
             **self.lifecycle.stale_reads.metrics(),
             **stored,
+            **backup_metrics(self.lifecycle.backup_status()),
             **replication_metrics(self.lifecycle.incarnation),
         }
 

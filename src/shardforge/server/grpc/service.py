@@ -14,7 +14,7 @@ from grpc.aio import ServicerContext as Context
 from grpc_health.v1 import health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
-from shardforge.cluster.status import without_row_keys
+from shardforge.cluster.status import for_anybody
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
 from shardforge.server.authentication import SUPERUSER, Attempt, check_tls, is_trusted
@@ -138,7 +138,7 @@ class Service:
                 return await self._served("GetClusterStatus", self._superusers_status, request, context)
         except DatabaseError as error:
             log.debug("a caller gets the status without keys: %s", error)
-        return _status_answer(without_row_keys(await self._cluster.status()))
+        return _status_answer(for_anybody(await self._cluster.status()))
 
     async def _superusers_status(self, _: Instance, caller: Caller, _data: bytes) -> bytes:
         check_superuser(caller, "see the bounds of shards")

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from shardforge.backup.cluster import backups_in
-from shardforge.cluster.status import without_row_keys
+from shardforge.cluster.status import for_anybody, without_row_keys
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import preemptible, run_preemptible
@@ -55,7 +55,7 @@ class Views:
 
     async def overview(self, visitor: Visitor) -> Json:
         """The status document, with the events and the memory of the process that answers."""
-        status = without_row_keys(await self._cluster.status())
+        status = (without_row_keys if visitor.role.superuser else for_anybody)(await self._cluster.status())
         budget = visitor.instance.budget
         memory = {"limit": budget.limit, "users": budget.usage()}
         return status | {"user": visitor.role.name, "now_us": self._sessions.clock.wall_us(), "memory": memory}

@@ -23,7 +23,7 @@ from typing import Final
 import msgspec
 
 from shardforge.encoding.keys import meta_key, prefix_end
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.ports import Clock
 from shardforge.shard.timeline.horizon import PROTECTED_START, ProtectedTimestamp, decode_protected
@@ -57,6 +57,17 @@ class ProtectedTimestamps:
     async def rows(self) -> Rows:
         """The protected timestamps that are in force, by their names."""
         return await transact(self._coordinator, _read)
+
+    def rows_here(self) -> Rows:
+        """The same at the controller, without a transaction, which would allocate timestamps in an idle cluster.
+
+        Raises: ConsensusError in any other process.
+        """
+        leader = self._coordinator.router.shard_of(PROTECTED_START).local
+        if leader is None:
+            raise ConsensusError("this process is not the controller")
+        stored = leader.applied.newest_in(PROTECTED_START, _PROTECTED_END)
+        return {_name_of(key): decode_protected(value) for key, value in stored}
 
     async def oldest(self, otherwise: Timestamp) -> Timestamp:
         """Versions that readers from here on need are kept."""
@@ -94,12 +105,8 @@ class ProtectedTimestamps:
         """At the controller: end the protected timestamps that nobody renews, until cancelled."""
         while True:
             await self._clock.sleep(TICK_SECONDS)
-            leader = self._coordinator.router.shard_of(PROTECTED_START).local
-            if leader is None:
-                continue
-            try:  # a transaction would allocate timestamps in an idle cluster
-                stored = leader.applied.newest_in(PROTECTED_START, _PROTECTED_END)
-                rows = {_name_of(key): decode_protected(value) for key, value in stored}
+            try:
+                rows = self.rows_here()
                 self._notice(rows)
                 for name, row in rows.items():
                     if self._coordinator.oracle.has_expired(row.renewed, row.expires_us):

@@ -1,0 +1,332 @@
+"""The controller's backups, as the keys `backup.*` of the configuration ask for them.
+
+A series makes them. Beside it a round each second stores the record, and releases the old versions that must not stay.
+The rounds never wait for the place, so they go on while it hangs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.cluster import backups_in
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.patience import PATIENCE_SECONDS
+from shardforge.backup.schedule import rules
+from shardforge.backup.schedule.record import (
+    ERROR_LENGTH_MAX,
+    RECORD_KEY,
+    SPANS_MAX,
+    Record,
+    decode_record,
+    described,
+    iso,
+)
+from shardforge.backup.schedule.series import Series, Spans
+from shardforge.backup.standby.record import RECORD_KEY as STANDBY_KEY
+from shardforge.config.sections import BackupConfig
+from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
+from shardforge.rpc.calls import Method
+from shardforge.rpc.retry import Backoff, is_unanswered, retry
+from shardforge.scheduler.waiting import Signal, cancel_all
+from shardforge.sql.session.cluster.system_settings import read_settings
+from shardforge.telemetry.counters import Labelled
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.internal import transact
+from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.instance import Instance
+
+TICK_SECONDS: Final = 1.0
+BACK_UP: Final = Method("backup.now", bool, int, 86400.0, ClusterVersion.V0_5)
+METRICS: Final = ("backup_age_seconds", "backup_interval_seconds", "backup_failing", "backup_missing")
+
+OpenArchive = Callable[[str, str], Awaitable[Archive]]
+"""Opens or begins the archive at a destination, with a key file or ""."""
+
+log = logging.getLogger("shardforge.backup")
+
+
+async def open_stored(destination: str, key_file: str) -> Archive:
+    """The archive in a folder or an object store. A file system may hang, so a thread does what touches one."""
+
+    def prepared() -> Callable[[], Awaitable[Archive]]:
+        from shardforge.backup.place import StoredPlace  # few nodes need its library
+
+        try:
+            key = Path(key_file).read_bytes() if key_file else None
+        except OSError as error:
+            raise QueryError(f"backup.key_file cannot be read: {error.strerror}", "58P01") from error
+        return partial(Archive.open, StoredPlace(destination, create=True), key, create=True)
+
+    return await (await asyncio.to_thread(prepared))()
+
+
+async def back_up_now(instance: Instance, *, take_over: bool = False) -> int:
+    """Have the controller back up to `backup.destination`, and return the backup's time in microseconds since 1970.
+
+    The backup has every commit that was answered before the call. With `take_over` the place may be another cluster's.
+    Raises: QueryError 55000 without a destination and on a standby, and the error of a backup that fails.
+    """
+    membership = instance.membership
+    if membership is None:
+        raise ConsensusError("this node cannot reach a majority at present", hint="Try again in a moment.")
+    if not instance.store.coordinator.client.host.gate.allows(BACK_UP.since):
+        raise QueryError(f"scheduled backups need cluster version {BACK_UP.since.label}", "55000")
+    ask = partial(membership.calls.to_controller, BACK_UP, take_over)
+    return await retry(ask, Backoff(0.1, 1.0), instance.clock, when=is_unanswered, seconds=PATIENCE_SECONDS)
+
+
+class ScheduledBackups:
+    """The job of one incarnation. It works while this process is the controller, and is its series' `Listener`."""
+
+    def __init__(self, instance: Instance, store: Store, open_archive: OpenArchive) -> None:
+        self._instance = instance
+        self._store = store
+        self._open_archive = open_archive
+        self._record: Record | None = None
+        """None until this controller has read it."""
+        self._stored = Record()
+        self._left_places: set[str] = set()
+        """The places whose protections are still to be released."""
+        self._series: Series | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._opened_with = ("", "")
+        """The destination and the key file of the series."""
+        self._changed = Signal()
+        store.membership.calls.answer(BACK_UP, lambda _sender, take_over: self._on_back_up(take_over=take_over))
+
+    async def run(self) -> None:
+        """At the controller: follow the configuration, until cancelled."""
+        listeners, wake = self._instance.live.listeners, self._changed.send
+        listeners.append(wake)
+        try:
+            while True:
+                try:
+                    await self._round()
+                except DatabaseError as error:
+                    log.debug("the schedule of backups stays as it is for now: %s", error)
+                is_off = not self._config.destination and self._record == self._stored == Record()
+                await self._changed.wait(None if is_off and not self._left_places else TICK_SECONDS)
+        finally:
+            listeners.remove(wake)
+            self._record = None
+            await self._stop()
+
+    @property
+    def _config(self) -> BackupConfig:
+        return self._instance.config.backup
+
+    @property
+    def _terms(self) -> rules.Terms:
+        return rules.Terms(self._config.every_seconds, self._config.keep_seconds, rules.OUTAGE_SECONDS)
+
+    def _obstacle(self) -> str:
+        """Why no backups are scheduled; empty: they are."""
+        if not self._config.destination:
+            return "backup.destination is not set"
+        if not self._store.host.gate.allows(ClusterVersion.V0_5):
+            return f"scheduled backups need cluster version {ClusterVersion.V0_5.label}"
+        return "a standby makes no backups" if self._row(STANDBY_KEY) is not None else ""
+
+    def _row(self, key: bytes) -> bytes | None:
+        """Read a row without a transaction, which would wake an idle cluster. Raises DatabaseError."""
+        leader = self._store.router.shard_of(key).local
+        if leader is None:
+            raise _not_ready()
+        return next((value for _, value in leader.applied.newest_in(key, key + b"\x00")), None)
+
+    def _known(self) -> Record:
+        """The record. The first look of a controller reads it."""
+        if self._record is None:
+            row = self._row(RECORD_KEY)
+            self._stored = self._record = Record() if row is None else decode_record(row)
+        return self._record
+
+    # ---- a round ---------------------------------------------------------------------------------
+
+    async def _round(self) -> None:
+        await self._follow_configuration()
+        await self._release()
+        if (record := self._known()) != self._stored:
+            await transact(self._store.coordinator, partial(_write, record))
+            self._stored = record
+
+    async def _follow_configuration(self) -> None:
+        if self._known().destination not in ("", self._config.destination):
+            await read_settings(self._instance)  # a new controller may not have heard of the last change
+        config, is_wanted = self._config, not self._obstacle()
+        destination = config.destination if is_wanted else ""
+        if self._task is not None and (self._task.done() or self._opened_with != (destination, config.key_file)):
+            await self._stop()
+        if (record := self._known()).destination != destination:
+            self._left_places |= {record.place} - {""}
+            self._record = record = Record(destination)
+        if self._series is not None:
+            self._series.change(self._terms)
+        elif is_wanted:
+            self._opened_with = destination, config.key_file
+            opening = partial(self._open_archive, *self._opened_with)
+            cluster = LocalCluster(self._instance)
+            self._series = Series(cluster, opening, self._terms, self, self._instance.clock.wall_us, scheduled=True)
+            age = self._store.oracle.age_us(record.newest) / 1e6 if record.newest and not record.failing_us else inf
+            self._task = asyncio.create_task(self._run_series(self._series, age), name="scheduled backups")
+
+    async def _run_series(self, series: Series, age_seconds: float) -> None:
+        try:
+            await series.run(age_seconds)
+        except Exception as error:  # whatever it is, it must show, and a later round begins another series
+            log.exception("the scheduled backups ended on a mistake")
+            self.failed(StorageError(f"an internal error ({type(error).__name__}): see error.log", "XX000"), None)
+            self._series = None
+            await asyncio.sleep(rules.RETRY_SECONDS_MAX)
+
+    async def _stop(self) -> None:
+        task, self._task, self._series = self._task, None, None
+        await cancel_all([task])
+
+    async def _release(self) -> None:
+        """End the protections that nobody needs, and those that have become too dear."""
+        record, left = self._known(), self._left_places - {self._known().place}
+        protected, oracle = self._store.protected_timestamps, self._store.oracle
+        rows = protected.rows_here() if record.place or left else {}
+        ending = {name for place in left for name in rules.unneeded(rows, place)}
+        if record.place and (keeping := rules.keeping_versions(rows, record.place)):
+            ending.update(rules.left_over(rows, record.place, record.newest))
+            kept = oracle.age_us(min(rows[name].timestamp for name in keeping)) / 1e6
+            is_stuck = record.failing_us and (self._series is None or not self._series.is_advancing)
+            stuck = (self._now_us() - record.failing_us) / 1e6 if is_stuck else None
+            horizon = oracle.horizon
+            if rules.must_give_way(self._terms, kept, stuck, short=horizon.lacks_space, full=bool(horizon.full)):
+                why = "a disk is nearly full" if horizon.lacks_space or horizon.full else "backups fail"
+                log.warning("the moments of the last %d s are given up for the backups, because %s", kept, why)
+                ending.update(keeping)
+        done = set(self._left_places)
+        for name in sorted(ending):
+            await protected.release(name)
+        self._left_places -= done
+
+    def _now_us(self) -> int:
+        oracle = self._store.oracle
+        return oracle.timeline.time_of(oracle.present)
+
+    async def _on_back_up(self, *, take_over: bool) -> int:
+        if not self._store.controls:
+            raise _not_ready()
+        if obstacle := self._obstacle():
+            raise QueryError(obstacle, "55000")
+        asked = await self._store.oracle.next()
+        while (series := self._series) is not None and self._opened_with[0] == self._config.destination:
+            backup = await series.now(take_over=take_over)
+            if backup.until >= asked:  # else it has finished an interrupted one
+                return backup.time_us
+        self._changed.send()
+        raise _not_ready()
+
+    # ---- what the series tells -------------------------------------------------------------------
+
+    def _note(self, record: Record) -> None:
+        self._record = record
+        self._changed.send()
+
+    def opened(self, place: str) -> None:
+        """Note the place's id. It is another one if the place was emptied, or is not the same for all nodes."""
+        record = self._known()
+        if record.place != place:
+            self._left_places |= {record.place} - {""}
+            self._note(replace(record, place=place, spans=()))
+
+    def made(self, backup: Backup, spans: Spans) -> None:
+        """Note a backup."""
+        record = self._known()
+        if record.failing_us:
+            log.info("backups succeed again")
+        level = logging.INFO if backup.full else logging.DEBUG
+        log.log(level, "backup %s is made: %d bytes in %.1f s", backup.id, backup.size, backup.seconds)
+        self._note(replace(record, newest=backup.until, spans=spans[-SPANS_MAX:], failing_us=0))
+
+    def failed(self, error: DatabaseError, pause: float | None) -> None:
+        """Note a failure. The log gets the first of a row, and those that differ from it."""
+        record = self._known()
+        if not record.failing_us or error.sqlstate != record.sqlstate:
+            log.error("a backup has failed: %s", error.message)
+        self._note(replace(self._with_error(error, ""), failing_us=record.failing_us or self._now_us()))
+
+    def pruned(self, removed: Sequence[str], spans: Spans) -> None:
+        """Note the moments that are left."""
+        log.debug("%d backups are removed", len(removed))
+        self._note(replace(self._known(), spans=spans[-SPANS_MAX:]))
+
+    def not_pruned(self, error: DatabaseError) -> None:
+        """Note the error, unless it would hide why the backups fail."""
+        if error.sqlstate != self._known().sqlstate:
+            log.warning("the backups are not pruned: %s", error.message)
+        if not self._known().failing_us:
+            self._note(self._with_error(error, "the backups are not pruned: "))
+
+    def _with_error(self, error: DatabaseError, prefix: str) -> Record:
+        text = f"{prefix}{error.message}. {error.hint}" if error.hint else f"{prefix}{error.message}"
+        return replace(self._known(), error=text[:ERROR_LENGTH_MAX], sqlstate=error.sqlstate, error_us=self._now_us())
+
+    # ---- status and metrics ----------------------------------------------------------------------
+
+    def status(self) -> dict[str, Any] | None:
+        """The key `backups` of the status document; None unless this process is the controller."""
+        if not self._store.controls:
+            return None
+        try:
+            config, record, obstacle = self._config, self._known(), self._obstacle()
+            is_standby = self._row(STANDBY_KEY) is not None
+            places = backups_in(self._store.protected_timestamps.rows_here(), self._store.oracle.timeline)
+        except DatabaseError:
+            return None
+        if obstacle or record.destination != config.destination:
+            record = Record()
+        last_us = max((last for _, last in record.spans), default=0)
+        if obstacle:  # commands may make them
+            last_us = max((place.last_us for place in places), default=0)
+        return {
+            "state": "standby" if is_standby else "off" if obstacle else "failing" if record.failing_us else "on",
+            "destination": config.destination or None,
+            "every_seconds": config.every_seconds,
+            "keep_seconds": config.keep_seconds or None,
+            "last_backup": iso(last_us),
+            "age_seconds": round(max(0, self._now_us() - last_us) / 1e6, 1) if last_us else None,
+            **described(record),
+        }
+
+
+def backup_metrics(status: dict[str, Any] | None) -> dict[str, Labelled]:
+    """The metrics for a `ScheduledBackups.status`. Only the controller of a cluster that is no standby has samples."""
+    values: dict[str, float | None] = {}
+    if status is not None and status["state"] != "standby":
+        values = {
+            "backup_age_seconds": status["age_seconds"],
+            "backup_interval_seconds": None if status["state"] == "off" else status["every_seconds"],
+            "backup_failing": int(status["state"] == "failing"),
+            "backup_missing": int(status["last_backup"] is None),
+        }
+    return {name: Labelled((), {} if (value := values.get(name)) is None else {(): value}) for name in METRICS}
+
+
+async def _write(record: Record, transaction: Transaction) -> None:
+    await transaction.claim(RECORD_KEY)
+    if record.destination:
+        transaction.put(RECORD_KEY, msgspec.msgpack.encode(record))
+    else:
+        transaction.delete(RECORD_KEY)
+
+
+def _not_ready() -> ConsensusError:
+    return ConsensusError("the controller is not ready for a backup", hint="Try again in a moment.")

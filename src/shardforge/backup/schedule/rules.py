@@ -1,0 +1,79 @@
+"""When a series of backups does what. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from shardforge.backup.cluster import full_protection, scheduled_protection
+from shardforge.ids import Timestamp
+from shardforge.shard.timeline.horizon import ProtectedTimestamp
+
+RETRY_SECONDS_MAX: Final = 30.0
+LASTING_SECONDS: Final = 60.0
+"""The pause after an error that only an operator can end."""
+PRUNE_SECONDS: Final = 60.0
+"""A place is pruned after a backup, but not more often than this."""
+OUTAGE_SECONDS: Final = 3600.0
+"""The controller's backups may fail for so long, and lose no moment."""
+GRACE_SECONDS: Final = 30.0
+"""Versions are kept for so long even on a short disk. So many seconds of them cannot be what fills it."""
+
+
+class Terms(NamedTuple):
+    """What a series is to do. All are seconds."""
+
+    every: float
+    keep: float
+    """Older moments are removed; 0: none are."""
+    outage: float
+    """The cluster keeps every change for so long beyond a few intervals."""
+
+    @property
+    def held(self) -> float:
+        """For how long after a backup the cluster keeps every change for the next one."""
+        return 3 * self.every + self.outage
+
+
+def pause_after(terms: Terms, failures: int, *, is_lasting: bool = False) -> float:
+    """The seconds from one attempt to the next: from its beginning if it has succeeded, and else from its end."""
+    if not failures:
+        return terms.every
+    return LASTING_SECONDS if is_lasting else min(terms.every, RETRY_SECONDS_MAX, 2.0 ** min(failures - 1, 10))
+
+
+def pruned_before(terms: Terms, newest_us: int, now_us: int) -> int:
+    """The time before which moments may go. Of two clocks the earlier counts: one that is ahead removes nothing."""
+    return min(newest_us, now_us) - round(terms.keep * 1e6) if terms.keep else 0
+
+
+def must_give_way(terms: Terms, kept_seconds: float, stuck_seconds: float | None, *, short: bool, full: bool) -> bool:
+    """Whether to give up the old versions that are kept for a place, and with them the moments since the last backup.
+
+    `kept_seconds` is the age of the oldest. `stuck_seconds` says for how long backups have failed; it is None while
+    one may be advancing. A disk of the cluster may be `short` of room, or `full`.
+    """
+    if full or (short and stuck_seconds is not None):
+        return kept_seconds > GRACE_SECONDS
+    return stuck_seconds is not None and stuck_seconds > terms.outage and kept_seconds > terms.held
+
+
+def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:
+    """The protections by which the schedule keeps old versions for a place. Commands look after their own."""
+    own = scheduled_protection(place)
+    return [name for name, row in rows.items() if row.versions and (name == place or name.startswith(own))]
+
+
+def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timestamp) -> list[str]:
+    """The protections of attempts that were given up before the `newest` scheduled backup began."""
+    own = scheduled_protection(place)
+    return [name for name, row in rows.items() if name.startswith(own) and row.renewed < newest]
+
+
+def unneeded(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:
+    """The protections that end when the schedule leaves a place.
+
+    The note of the newest backup stays. Without it the cluster would take its own backups there for those of a twin.
+    """
+    own = scheduled_protection(place)
+    return [name for name in rows if name in (place, full_protection(place)) or name.startswith(own)]
