@@ -63,14 +63,17 @@ def _role(found: dict[str, Any]) -> list[tuple[str, str]]:
         return []
     if standby is None:
         return [("role", f"{role}: it takes no writes until `shardforge standby promote`")]
-    rows = [("role", f"standby of {standby['place']}{', which is being promoted' if standby['promoting'] else ''}")]
+    place = standby["place"] or "another cluster"
+    rows = [("role", f"standby of {place}{', which is being promoted' if standby['promoting'] else ''}")]
     if standby["moment_us"] is None:
         rows.append(("has commits up to", "nothing yet"))
     else:
         delay = f" ({standby['delay_seconds']:.0f} s on purpose)" if standby["delay_seconds"] else ""
         rows.append(("has commits up to", shown_moment(standby["moment_us"])))
         rows.append(("behind", f"{standby['behind_seconds']:.0f} s{delay}"))
-    return [*rows, ("standby's last error", standby["error"])] if standby["error"] else rows
+    if standby["failing"]:
+        rows.append(("following fails", standby["error"] or "a superuser sees why"))
+    return rows
 
 
 def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:

@@ -20,10 +20,11 @@ app = typer.Typer(
 )
 
 LONGEST_SECONDS: Final = 86400.0
+"""A full backup, or the applying of one, may be among the steps of a command."""
 PATIENCE_SECONDS: Final = 30.0
 """For so long a request is repeated while the cluster replaces a node that it has lost."""
 _AGAIN_SECONDS: Final = 0.5
-_PASSING: Final = ("57P03", "57P01", "40001", "40003")
+_PASSING: Final = ("08006", "57P03", "57P01", "40001", "40003")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -36,8 +37,7 @@ def _ask(remote: Remote, method: str, body: bytes = b"") -> bytes:
             return remote.ask(method, body, LONGEST_SECONDS)
         except DatabaseError as error:
             first_failure = first_failure or time.monotonic()
-            passes = error.sqlstate in _PASSING or error.sqlstate == "08006"
-            if not passes or time.monotonic() - first_failure > PATIENCE_SECONDS:
+            if error.sqlstate not in _PASSING or time.monotonic() - first_failure > PATIENCE_SECONDS:
                 raise
         time.sleep(_AGAIN_SECONDS)
 

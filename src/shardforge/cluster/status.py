@@ -25,6 +25,7 @@ DEGRADED = "degraded"
 UNAVAILABLE = "unavailable"
 CUTS_NAMED = 6
 """The summary names this many links at most. Between two machines of many processes there are hundreds."""
+_STANDBY_HIDDEN = {"place": None, "error": None}
 
 
 class ShardStatus(NamedTuple):
@@ -220,7 +221,8 @@ def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
     if backups is not None:
         error = backups["last_error"]
         backups = backups | {"destination": None, "last_error": error and error | {"message": None}}
-    return without_row_keys(status) | {"backups": backups}
+    standby = status.get("standby")
+    return without_row_keys(status) | {"backups": backups, "standby": standby and standby | _STANDBY_HIDDEN}
 
 
 def without_row_keys(status: dict[str, Any]) -> dict[str, Any]:

@@ -19,12 +19,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-LONGEST_SECONDS: Final = 86400.0
-"""A full backup, or the applying of one, may be among the steps."""
 FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING, since=ClusterVersion.V0_5)
-PROMOTE: Final = Method("standby.promote", int, int, LONGEST_SECONDS, ClusterVersion.V0_5)
-TAKE_OVER: Final = Method("standby.take_over", NOTHING, str, LONGEST_SECONDS, ClusterVersion.V0_5)
-DEMOTE: Final = Method("standby.demote", NOTHING, int, LONGEST_SECONDS, ClusterVersion.V0_5)
+PROMOTE: Final = Method("standby.promote", int, int, since=ClusterVersion.V0_5)
+TAKE_OVER: Final = Method("standby.take_over", NOTHING, str, since=ClusterVersion.V0_5)
+DEMOTE: Final = Method("standby.demote", NOTHING, int, since=ClusterVersion.V0_5)
 METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE)
 
 
@@ -38,9 +36,8 @@ class StandbyOperations:
         """The record as it was last seen. It cannot be read at once while a backup is committed."""
         calls.answer(FOLLOW, lambda asked: self._carry_out(lambda instance: roles.follow(instance, *asked)))
         calls.answer(PROMOTE, lambda to_us: self._carry_out(lambda instance: roles.promote(instance, to_us)))
-        # Backups are made at the controller, where these two take turns with the scheduled ones.
-        calls.serve(TAKE_OVER, lambda _: self._carry_out(roles.take_over))
-        calls.serve(DEMOTE, lambda _: self._carry_out(roles.demote))
+        calls.answer(TAKE_OVER, lambda _: self._carry_out(roles.take_over))
+        calls.answer(DEMOTE, lambda _: self._carry_out(roles.demote))
 
     async def _carry_out(self, change: Callable[[Instance], Awaitable[T]]) -> T:
         """Take a change to its end although the caller leaves. Raises: 57P03 if the incarnation ends first."""
@@ -72,11 +69,7 @@ class StandbyOperations:
     def metrics(self) -> dict[str, Labelled]:
         """The metrics of a standby. They have samples only at its controller."""
         found = self._progress() or {}
-        values = {
-            "standby_behind_seconds": found.get("behind_seconds"),
-            "standby_delay_seconds": found.get("delay_seconds"),
-            "standby_failing": found["error"] is not None if found else None,
-        }
+        values = {f"standby_{key}": found.get(key) for key in ("behind_seconds", "delay_seconds", "failing")}
         return {name: Labelled((), {} if value is None else {(): value}) for name, value in values.items()}
 
     def _progress(self) -> dict[str, Any] | None:
@@ -100,6 +93,7 @@ def _described(record: Record, now_us: int) -> dict[str, Any]:
         "behind_seconds": round(max(0, now_us - record.applied_us) / 1e6, 1) if record.applied_us else None,
         "delay_seconds": record.delay_seconds,
         "promoting": record.promoting,
+        "failing": bool(record.error),
         "error": record.error or None,
     }
 

@@ -33,6 +33,7 @@ from shardforge.backup.schedule.record import (
 )
 from shardforge.backup.schedule.series import Series, Spans
 from shardforge.backup.standby.record import RECORD_KEY as STANDBY_KEY
+from shardforge.config.live import ClusterRole
 from shardforge.config.sections import BackupConfig
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
 from shardforge.rpc.calls import Method
@@ -182,6 +183,8 @@ class ScheduledBackups:
             self._series = Series(cluster, opening, self._terms, self, self._instance.clock.wall_us, scheduled=True)
             age = self._store.oracle.age_us(record.newest) / 1e6 if record.newest and not record.failing_us else inf
             self._task = asyncio.create_task(self._run_series(self._series, age), name="scheduled backups")
+        if self._series is not None:  # a standby shall stop at the moment that `demote` has named
+            self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
 
     async def _run_series(self, series: Series, age_seconds: float) -> None:
         try:

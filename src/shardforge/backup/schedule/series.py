@@ -76,6 +76,7 @@ class Series:
         self.terms = terms
         self.is_advancing = False
         """Whether an attempt is under way, and the place answers."""
+        self._is_resting = False
         self._cluster = cluster
         self._open_archive = open_archive
         self._listener = listener
@@ -97,6 +98,12 @@ class Series:
             self.terms = terms
             self._changed.send()
 
+    def rest(self, *, is_resting: bool) -> None:
+        """Make only the backups that somebody asks for, or go on at intervals."""
+        if is_resting != self._is_resting:
+            self._is_resting = is_resting
+            self._changed.send()
+
     async def now(self, *, take_over: bool) -> Backup:
         """Have `run` make another attempt as soon as it can, and return its backup. Raises the attempt's error."""
         wish = _Wish(take_over, asyncio.get_running_loop().create_future())
@@ -115,6 +122,9 @@ class Series:
         since, is_lasting = self._now() - age_seconds, False
         try:
             while True:
+                if self._is_resting and not self._waiting():
+                    await self._changed.wait()
+                    continue
                 left = since + pause_after(self.terms, self._failures, is_lasting=is_lasting) - self._now()
                 if left > 0 and not self._waiting() and await self._changed.wait(left):
                     continue

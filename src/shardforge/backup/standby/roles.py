@@ -7,16 +7,18 @@ Moments are in microseconds since 1970.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from shardforge.backup import creation, ownership
-from shardforge.backup.archive import Archive, Backup
-from shardforge.backup.local import LocalCluster
+from shardforge.backup.archive import Archive
+from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.standby import record as records
+from shardforge.config import values
 from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.ids import Timestamp
 from shardforge.sql.session.cluster.system_settings import change_role, change_settings
 from shardforge.txn.coordinator import Transaction
 from shardforge.versions import ClusterVersion
@@ -32,6 +34,7 @@ _AHEAD_MAX_US: Final = 15_000_000
 async def follow(instance: Instance, place: str, key_file: str, delay_seconds: float) -> None:
     """Make an empty cluster a standby, or give a standby another key file and delay. Raises: 55000, and as a place."""
     _check_version(instance)
+    _check_paths(place, key_file)
     await _open(place, key_file)
 
     async def stop_writes(transaction: Transaction, _: ClusterRole) -> ClusterRole:
@@ -48,6 +51,18 @@ async def follow(instance: Instance, place: str, key_file: str, delay_seconds: f
         await _end_role(instance, before)
         raise
     await change_role(instance, _standby_while_recorded)  # a promotion may have come between the two steps
+
+
+def _check_paths(place: str, key_file: str) -> None:
+    """Raises: 22023 for what a take-over could not set as `backup.destination` and `backup.key_file`."""
+    try:
+        values.absolute_path(key_file)
+        are_right = bool(values.destination(place))
+    except ValueError:
+        are_right = False
+    if not are_right:
+        hint = "Credentials come from the environment of the nodes."
+        raise QueryError('expected absolute paths, or a place like "s3://bucket/folder"', "22023", hint=hint)
 
 
 async def _standby_while_recorded(transaction: Transaction, role: ClusterRole) -> ClusterRole:
@@ -92,31 +107,24 @@ async def _promoted(instance: Instance) -> records.Record | None:
 
 
 async def take_over(instance: Instance) -> str:
-    """At the controller: claim the place that a promoted cluster has followed, back up to it, and return it.
+    """Claim the place that a promoted cluster has followed, back up to it, and return it.
 
     This returns after the first backup, because a new standby could only follow the old cluster before.
     """
     last = await _promoted(instance)
     if last is None or instance.live.role is not ClusterRole.PRIMARY:
         raise QueryError("only a standby that was promoted can take a place over", "55000")
-    archive, cluster = await _open(last.place, last.key_file), LocalCluster(instance)
-    backups, oracle = await archive.backups(), instance.store.coordinator.oracle
+    backups, oracle = await (await _open(last.place, last.key_file)).backups(), instance.store.coordinator.oracle
     while backups and 0 <= backups[-1].until - await oracle.next() < _AHEAD_MAX_US:
         await instance.clock.sleep(_AGAIN_SECONDS)
-    hold = f"{archive.header.place}+{archive.token()}"
-    held = await cluster.hold(hold)
-    try:
-        await ownership.admit(archive, backups, held, take_over=True)
-    finally:
-        await cluster.release(hold)
     chosen = {"backup.destination": last.place, "backup.key_file": last.key_file}
     await change_settings(instance, lambda settings: settings | chosen)
-    await _backup_from(instance, archive, held.timestamp)
+    await back_up_now(instance, take_over=True)
     return last.place
 
 
 async def demote(instance: Instance) -> int:
-    """At the controller: stop the writes of clients, make a last backup, and return its moment. It has every commit.
+    """Stop the writes of clients, make a last backup, and return its moment. It has every commit.
 
     Raises: 55000 for a standby or a cluster without backups, and what a backup raises.
     """
@@ -127,43 +135,37 @@ async def demote(instance: Instance) -> int:
     if not config.destination:
         hint = "Name the place that the standby follows: ALTER SYSTEM SET backup.destination = '...'"
         raise QueryError("this cluster has no place for its last backup", "55000", hint=hint)
-    archive = await _open(config.destination, config.key_file)  # writes go on if the place is away
+    await _open(config.destination, config.key_file)  # writes go on if the place is away
 
     async def stop_writes(_: Transaction, role: ClusterRole) -> ClusterRole:
         if role is ClusterRole.STANDBY:
             raise _is_standby()
         return ClusterRole.DEMOTED
 
-    stopped = await change_role(instance, stop_writes)
+    await change_role(instance, stop_writes)
     try:
-        last = await _backup_from(instance, archive, stopped)
+        moment_us = await back_up_now(instance)
     except DatabaseError as error:
         error.hint = "The cluster takes no writes now. Demote it again, or call the switch off with `standby promote`."
         raise
     if instance.live.role is not ClusterRole.DEMOTED:
         raise QueryError("the cluster was promoted again meanwhile", "55000")
-    return last.time_us
-
-
-async def _backup_from(instance: Instance, archive: Archive, earliest: Timestamp) -> Backup:
-    """Make a backup that is not older than a timestamp. One that is under way, or was interrupted, may be older."""
-    cluster = LocalCluster(instance)
-    while True:
-        try:
-            made = await creation.create(cluster, archive)
-        except DatabaseError as error:
-            if error.sqlstate != "55006":
-                raise
-            await instance.clock.sleep(_AGAIN_SECONDS)
-        else:
-            if made.until >= earliest:
-                return made
+    return moment_us
 
 
 async def _open(place: str, key_file: str) -> Archive:
-    from shardforge.backup.place import StoredPlace  # few nodes need its library
+    """The archive at a place, which must have one. A file system may hang, so a thread does what touches one."""
 
-    return await Archive.open(StoredPlace(place), Path(key_file) if key_file else None)
+    def prepared() -> Callable[[], Awaitable[Archive]]:
+        from shardforge.backup.place import StoredPlace  # few nodes need its library
+
+        try:
+            key = Path(key_file).read_bytes() if key_file else None
+        except OSError as error:
+            raise QueryError(f"the key file cannot be read at this node: {error.strerror}", "58P01") from error
+        return partial(Archive.open, StoredPlace(place), key)
+
+    return await (await asyncio.to_thread(prepared))()
 
 
 def _is_standby() -> QueryError:

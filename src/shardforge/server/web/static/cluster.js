@@ -38,16 +38,16 @@ function showRole({ role = "primary", standby }) {
   if (standby) {
     const delay = standby.delay_seconds ? `, ${duration(standby.delay_seconds)} of it on purpose` : "";
     sentences.push(
-      `It follows ${standby.place}.`,
+      standby.place && `It follows ${standby.place}.`,
       standby.moment_us
         ? `It has the commits up to ${new Date(standby.moment_us / 1000).toISOString()}, and is ${duration(Math.max(1, standby.behind_seconds))} behind${delay}.`
         : "It has applied no backup yet.",
       standby.promoting && "It is being promoted.",
-      standby.error && `Its last error: ${standby.error}`,
+      standby.failing && `It fails: ${standby.error ?? "a superuser sees why"}.`,
     );
   }
   $("#role").hidden = role === "primary";
-  $("#role").className = standby?.error ? "bad" : "";
+  $("#role").className = standby?.failing ? "bad" : "";
   setText($("#role"), sentences.filter(Boolean).join(" "));
 }
 

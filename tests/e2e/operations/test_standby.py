@@ -1,0 +1,161 @@
+"""The commands of docs/standby.md, typed as printed under writers. Only the addresses and the place are replaced."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from datetime import datetime
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from tests.e2e.commands import command, command_at
+from tests.e2e.pages import blocks
+from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+PAGE = "standby.md"
+SALES_MAX = 20_000
+
+
+class Regions:
+    """Two clusters of one node, a folder as their place, and writers that look for the cluster that takes writes."""
+
+    def __init__(self, folder: Path) -> None:
+        self.first, self.second = ServerProcess(folder / "first"), ServerProcess(folder / "second")
+        self.place = folder / "place"
+        self.moment = ""
+        """The last one that a command has printed."""
+        self.acknowledged: list[tuple[int, str]] = []
+        self.over = threading.Event()
+
+    def real(self, text: str) -> str:
+        text = text.replace("10.0.0.1:5432", self.first.advertised).replace("10.0.1.1:5432", self.second.advertised)
+        return text.replace("s3://bucket/shop", str(self.place)).replace("MOMENT", self.moment).replace("'10s'", "'1s'")
+
+    def type(self, section: str, block: int = 0) -> str:
+        """Run a block of commands, each of which must succeed, and return what they print."""
+        return "".join(self.run(line) for line in blocks(PAGE, "sh", section)[block].splitlines())
+
+    def run(self, line: str) -> str:
+        done = command(*shlex.split(self.real(line))[1:])
+        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
+        self.moment = next(iter(re.findall(r"up to (\d\S+)", done.stdout)), self.moment)
+        return done.stdout
+
+    def write(self, name: str) -> None:
+        url = self.real(blocks(PAGE, "text", "Set it up")[0]).strip().replace("app@", "shardforge@")
+        notes = (f"{name} {number}" for number in count())
+        while not self.over.wait(0.05) and len(self.acknowledged) < SALES_MAX:
+            with suppress(psycopg.Error), psycopg.connect(url, autocommit=name == "alone") as connection:
+                while not self.over.wait(0.01) and len(self.acknowledged) < SALES_MAX:
+                    [sale] = connection.execute("INSERT INTO sale (note) VALUES (%s) RETURNING *", [next(notes)])
+                    connection.commit()
+                    self.acknowledged.append(sale)
+
+    def await_sales(self) -> None:
+        before = len(self.acknowledged)
+        until(lambda: len(self.acknowledged) > before + 10)
+
+
+def rows(node: ServerProcess, sql: str) -> list[Any]:
+    with psycopg.connect(node.dsn, dbname="shop", autocommit=True) as connection:
+        cursor = connection.execute(sql.encode())
+        return cursor.fetchall() if cursor.description else []
+
+
+def status(node: ServerProcess) -> Any:
+    return json.loads(command_at(node, "cluster", "status", "--json").stdout)
+
+
+def await_moment(node: ServerProcess) -> None:
+    with node.connect() as connection:
+        until(lambda: connection.execute("SELECT pg_last_xact_replay_timestamp()").fetchall() != [(None,)])
+
+
+def start_empty(node: ServerProcess) -> None:
+    node.kill()
+    shutil.rmtree(node.data)
+    node.start()
+
+
+@pytest.fixture
+def regions(tmp_path: Path) -> Iterator[Regions]:
+    """The clusters after the page's first section, with the writers at work."""
+    made = Regions(tmp_path)
+    with ExitStack() as undo:
+        for node in (made.first, made.second):
+            undo.callback(node.kill)
+            node.start()
+        with made.first.connect() as connection:
+            connection.execute("CREATE DATABASE shop")
+            rows(made.first, "CREATE TABLE sale (id serial PRIMARY KEY, note text)")
+            for line in made.real(blocks(PAGE, "sql", "Set it up")[0]).splitlines():
+                connection.execute(line.encode())
+        for name in ("alone", "in a block"):
+            writer = threading.Thread(target=made.write, args=[name])
+            writer.start()
+            undo.callback(writer.join)
+        undo.callback(made.over.set)
+        until(lambda: any(made.place.glob("*/manifest")))
+        assert "standby of" in made.type("Set it up")
+        await_moment(made.second)
+        yield made
+
+
+def test_a_planned_switch_and_the_way_back_lose_no_acknowledged_commit(regions: Regions) -> None:
+    first, second = regions.first, regions.second
+    regions.run(blocks(PAGE, "sh", "A planned switch")[0].splitlines()[0])
+    regions.type("A planned switch", 1)  # it is called off
+    regions.await_sales()
+
+    regions.type("A planned switch")
+    regions.await_sales()
+    first.kill()
+    first.start()
+    assert (status(first)["role"], status(second)["role"]) == ("demoted", "primary")
+    with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="cannot execute DELETE in a read-only"):
+        rows(first, "DELETE FROM sale")
+
+    start_empty(first)
+    regions.type("The way back")
+    await_moment(first)
+    regions.type("The way back", 1)
+    regions.await_sales()
+    acknowledged = set(regions.acknowledged)
+    assert acknowledged <= set(rows(first, "SELECT * FROM sale"))
+
+
+def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
+    first, second = regions.first, regions.second
+    for refused in (("standby", "follow", regions.place), ("standby", "promote")):
+        assert "55000" in command_at(first, *refused).stderr
+    assert "55000" in command_at(second, "standby", "demote").stderr
+    assert "25006" in command_at(second, "restore", regions.place, "--database", "shop", "--as", "copy").stderr
+    regions.await_sales()
+    acknowledged, [(then,)] = set(regions.acknowledged), rows(first, "SELECT clock_timestamp()")
+    until(lambda: rows(second, "SELECT pg_last_xact_replay_timestamp()")[0][0] > then)
+    assert status(second)["standby"]["behind_seconds"] is not None
+
+    first.kill()
+    regions.type("The day that a region is lost")
+    moment = regions.moment
+    assert datetime.fromisoformat(moment) > then
+    regions.await_sales()
+    assert acknowledged <= set(rows(second, "SELECT * FROM sale"))
+    assert moment in regions.type("The day that a region is lost")  # as after a lost answer
+
+    regions.over.set()
+    first.start()
+    assert "another cluster" in command_at(first, "standby", "demote").stderr
+    assert rows(first, "SELECT pg_is_in_recovery()") == [(True,)]
