@@ -17,6 +17,9 @@ from typing import Any
 import psycopg
 import pytest
 
+import shardforge
+from shardforge import testing
+from shardforge.errors import DatabaseError
 from tests.e2e.commands import command, command_at
 from tests.e2e.pages import blocks
 from tests.e2e.servers import ServerProcess
@@ -159,3 +162,29 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     first.start()
     assert "another cluster" in command_at(first, "standby", "demote").stderr
     assert rows(first, "SELECT pg_is_in_recovery()") == [(True,)]
+
+
+def test_any_node_demotes_the_whole_cluster(tmp_path: Path) -> None:
+    with testing.cluster(3) as cluster:
+        asked, other = (node for node in cluster.nodes if node != cluster.serving)
+        host = ("--host", cluster.node_address(asked))
+        assert "no place for its last backup" in command("standby", "demote", *host).stderr
+        assert "22023" in command("standby", "follow", "s3://name:secret@bucket/shop", *host).stderr
+        with psycopg.connect(cluster.node_dsn(other), autocommit=True) as connection:
+            connection.execute("CREATE TABLE sale (id int PRIMARY KEY)")
+            connection.execute(f"ALTER SYSTEM SET backup.destination = '{tmp_path}'".encode())
+            until(lambda: any(tmp_path.glob("*/manifest")))
+            assert command("standby", "demote", *host).returncode == 0
+            with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+                connection.execute("INSERT INTO sale VALUES (1)")
+            assert connection.info.parameter_status("in_hot_standby") == "on"
+            with pytest.raises(psycopg.OperationalError, match="read-only"):
+                psycopg.connect(cluster.node_dsn(other), target_session_attrs="read-write")
+            psycopg.connect(cluster.node_dsn(other), target_session_attrs="standby").close()
+            with shardforge.connect(cluster.node_address(other)) as client, pytest.raises(DatabaseError) as refused:
+                client.execute("INSERT INTO sale VALUES (1)")
+            assert refused.value.sqlstate == "25006"
+            assert "demoted" in command("cluster", "status", *host).stdout
+            assert command("standby", "promote", *host).stdout == "the cluster takes writes\n"
+            connection.execute("INSERT INTO sale VALUES (1)")
+            assert connection.info.parameter_status("in_hot_standby") == "off"
