@@ -141,10 +141,10 @@ def test_a_planned_switch_and_the_way_back_lose_no_acknowledged_commit(regions: 
 
 def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     first, second = regions.first, regions.second
-    for refused in (("standby", "follow", regions.place), ("standby", "promote")):
-        assert "55000" in command_at(first, *refused).stderr
-    assert "55000" in command_at(second, "standby", "demote").stderr
-    assert "25006" in command_at(second, "restore", regions.place, "--database", "shop", "--as", "copy").stderr
+    assert "is not empty" in command_at(first, "standby", "follow", regions.place).stderr
+    assert "neither a standby nor demoted" in command_at(first, "standby", "promote").stderr
+    assert "cannot be demoted" in command_at(second, "standby", "demote").stderr
+    assert "read-only" in command_at(second, "restore", regions.place, "--database", "shop", "--as", "copy").stderr
     regions.await_sales()
     acknowledged, [(then,)] = set(regions.acknowledged), rows(first, "SELECT clock_timestamp()")
     until(lambda: rows(second, "SELECT pg_last_xact_replay_timestamp()")[0][0] > then)
@@ -169,7 +169,7 @@ def test_any_node_demotes_the_whole_cluster(tmp_path: Path) -> None:
         asked, other = (node for node in cluster.nodes if node != cluster.serving)
         host = ("--host", cluster.node_address(asked))
         assert "no place for its last backup" in command("standby", "demote", *host).stderr
-        assert "22023" in command("standby", "follow", "s3://name:secret@bucket/shop", *host).stderr
+        assert "expected absolute paths" in command("standby", "follow", "s3://name:secret@bucket/shop", *host).stderr
         with psycopg.connect(cluster.node_dsn(other), autocommit=True) as connection:
             connection.execute("CREATE TABLE sale (id int PRIMARY KEY)")
             connection.execute(f"ALTER SYSTEM SET backup.destination = '{tmp_path}'".encode())
