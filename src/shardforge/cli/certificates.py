@@ -52,7 +52,7 @@ def node(
     folder: Folder = DEFAULT_FOLDER,
     days: Days = 365,
 ) -> None:
-    """Make or renew the certificates of nodes, a folder for each. SIGHUP has a node read its new one."""
+    """Make or renew the certificates of nodes, a folder for each. A node notices its new one by itself."""
     for host in hosts:
         own = folder / _checked(host)
         _sign(folder / NODE_AUTHORITY, own / "node", host, [host, *map(_checked, name or ()), *_LOCAL_NAMES], days)

@@ -2,18 +2,17 @@
 
 Under load a follower always lacks some entries. So a replica has caught up when its log has what the leader had applied
 in the earlier document. Both answers are a reason in words, and "" if nothing stands in the way.
+docs/design/restarts.md has the reasons.
 PURE.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, Final
+from typing import Any
 
 from shardforge.cluster.members import ACTIVE, odd
 from shardforge.ids import NodeId
-
-NO_CONTROLLER: Final = "no node leads the cluster at present"
 
 
 class Outlook:
@@ -31,8 +30,8 @@ class Outlook:
 
     def why_not_caught_up(self, machine: NodeId) -> str:
         """What the machine lacks before another one may be lost. Machines that are down do not count against it."""
-        if not self._is_known:
-            return NO_CONTROLLER
+        if doubt := self._doubt(machine):
+            return doubt
         if machine not in self._nodes:
             return f"node {machine} is no member of the cluster"
         for number, node in self._nodes.items():
@@ -53,8 +52,8 @@ class Outlook:
 
     def why_needed(self, machine: NodeId, stopping: Collection[NodeId]) -> str:
         """Why the machine should not stop now. The machines in `stopping` may go at any moment."""
-        if not self._is_known:
-            return NO_CONTROLLER
+        if doubt := self._doubt(machine):
+            return doubt
         own = self._processes(machine)
         if all(own.isdisjoint(_voters(shard)) for shard in self._shards):
             return ""
@@ -67,6 +66,13 @@ class Outlook:
             if self._lacks_voters(shard):
                 return f"shard {shard['id']} has fewer than {self._wanted} voters yet"
         return ""
+
+    def _doubt(self, machine: NodeId) -> str:
+        """Why the documents may lack some of the machine's shards."""
+        if not self._is_known:
+            return "no node leads the cluster at present"
+        unheard = machine in self._nodes and not self._answers(machine)
+        return f"the controller has not heard from node {machine} yet" if unheard else ""
 
     def _processes(self, machine: NodeId) -> set[int]:
         return {number for number, node in self._nodes.items() if node["machine"] == machine}

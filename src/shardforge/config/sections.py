@@ -546,7 +546,7 @@ class MonitoringConfig:
         0,
         lambda v: AUTO_PORT if v in ("auto", AUTO_PORT) else values.integer(0, 65535)(v),
         'an integer from 0 to 65535, or "auto"',
-        'The port of the console, /metrics, /readyz and /livez. 0: off. "auto": the SQL port plus 3000, or a free one.',
+        'The port of the console, /metrics and the probes. 0: off. "auto": the SQL port plus 3000, or a free one.',
     )
     log_level: str = key(
         "info",
