@@ -14,13 +14,13 @@ from shardforge.config.sections import (
     MonitoringConfig,
     RaftConfig,
     ReplicationConfig,
-    SecurityConfig,
     ShardingConfig,
     SqlConfig,
     StorageConfig,
     VectorsConfig,
     entries,
 )
+from shardforge.config.security import SecurityConfig
 from shardforge.config.values import MIB, join_address, size_in_bytes, split_address
 
 __all__ = [

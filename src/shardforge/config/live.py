@@ -8,8 +8,9 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import Final
 
+from shardforge.config.keys import RELOAD, RESTART, SYSTEM
 from shardforge.config.loading import ConfigError, checked_together, with_value
-from shardforge.config.sections import RELOAD, RESTART, SYSTEM, Config, keys_changed_by, value_of
+from shardforge.config.sections import Config, keys_changed_by, value_of
 
 SYSTEM_KEYS: Final = frozenset(keys_changed_by(SYSTEM))
 

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from shardforge.config.login_rules import RuleError
-from shardforge.config.sections import Config, SecurityConfig
+from shardforge.config.sections import Config
+from shardforge.config.security import SecurityConfig
 from shardforge.errors import QueryError
 
 CERTIFICATE_FILES: Final = {

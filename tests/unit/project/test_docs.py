@@ -16,7 +16,7 @@ from shardforge import __version__
 from shardforge.cli.main import app
 from shardforge.cluster import links, probation, sickness
 from shardforge.config import Config, entries, load
-from shardforge.config.sections import SYSTEM
+from shardforge.config.keys import SYSTEM
 from shardforge.node import lifecycle
 from shardforge.shard.client import client
 from shardforge.shard.leader import reclaim
@@ -115,6 +115,7 @@ OUTSIDE = (
     "cluster/",
     "shards/",
     "logs/",
+    "former/",
     "data/",
     "wal/",
     "damaged/",
@@ -180,7 +181,7 @@ def test_commands_exist(document: Path) -> None:
     for line in shown_commands(document.read_text(encoding="utf-8")):
         if made := re.match(r"make ([a-z][\w-]*)\b", line):
             assert made[1] in targets, line
-        if ran := re.match(r"shardforge ((?:[a-z]+ ?)+)(.*)", line):
+        if ran := re.match(r"shardforge ((?:[a-z][a-z-]* ?)+)(.*)", line):
             words = ran[1].split()
             known = command(words)
             options = {o for p in known.params for o in p.opts} | {"--help"}
