@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak standby-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -183,6 +183,12 @@ plan-soak: $(READY) $(RUNS)/.ready  ## 50,000 random queries with and without th
 
 failover-soak: $(READY) $(RUNS)/.ready  ## kill -9 the controller of three fifty times under writers; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.failover --kills 50
+
+# SOAK='--seconds 90 --seed 7' chooses the duration and the faults.
+standby-soak: $(READY) $(RUNS)/.ready  ## a standby follows under kills and takes over, and an alert fires; needs weed and prometheus (conda-forge: seaweedfs, prometheus); about 20 minutes
+	@$(RUNS)/bin/python -c 'from tests.e2e.services import require; require("weed", "prometheus")'
+	$(RUNS)/bin/python -m tests.e2e.harnesses.standby $(SOAK)
+	$(RUNS)/bin/python -m tests.e2e.harnesses.backup_alert
 
 debezium-soak: $(READY) $(RUNS)/.ready  ## kill -9 Debezium and a node ten times amid large transactions; needs a JDK, and Debezium's jars in DEBEZIUM_LIBS; about 5 minutes
 	$(RUNS)/bin/python -m tests.e2e.harnesses.debezium "$${DEBEZIUM_LIBS:?names the folder of the jars}"
