@@ -23,9 +23,11 @@ from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.messages import MadeFile, Packed, PagesRequest, Renumbered, RestoreRequest
-from shardforge.sql.bulk.restored_pages import Marks
+from shardforge.sql.bulk.restored_pages import Marks, new_marks, new_rows, size_of
 from shardforge.sql.bulk.sources import linked
 from shardforge.sql.bulk.workers import Work, Workers
+from shardforge.sql.stored.copied_pairs import Keys
+from shardforge.storage.engine import Pair
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History, Place, Wanted
@@ -173,7 +175,7 @@ class FilePages:
 
 
 class FileLanding:
-    """Stores the pages of restores as sorted files."""
+    """Stores the pages of restores, as sorted files unless they are small."""
 
     def __init__(
         self, coordinator: Coordinator, workers: Workers, announce: Callable[[Marks], Awaitable[None]]
@@ -197,16 +199,28 @@ class FileLanding:
         may_get_worker = self._turn.locked() or self._waiting.has(attempt) or self._workers.available
         return size > small or (came > small and may_get_worker)
 
-    async def write(
-        self, attempt: int, plan: Plan, data: bytes, ahead: Marks, check: Callable[[], Awaitable[None]]
+    async def store(
+        self, attempt: int, plan: Plan, keys: Keys, data: bytes, check: Callable[[], Awaitable[None]]
     ) -> int:
         """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
+        if not self.takes(attempt, size_of(data)):
+            return await self._write_here(new_rows(data, keys), check)
         try:
-            return await self._write(attempt, plan, data, ahead, check)
+            return await self._write(attempt, plan, data, new_marks(data, keys), check)
         except StorageError as error:
             if error.sqlstate not in _OF_THIS_NODE:
                 raise
             raise NetworkError(error.message, "08006") from error  # the page is sent again, perhaps to another node
+
+    async def _write_here(self, writes: list[Pair], check: Callable[[], Awaitable[None]]) -> int:
+        async def store() -> None:
+            async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:
+                await check()
+                await now.write(writes)
+
+        if writes:
+            await repeated(self._coordinator, store)
+        return len(writes)
 
     async def _write(
         self, attempt: int, plan: Plan, data: bytes, ahead: Marks, check: Callable[[], Awaitable[None]]

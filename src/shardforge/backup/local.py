@@ -40,7 +40,7 @@ from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
-from shardforge.sql.bulk.restored_pages import new_marks, new_rows, rows_of, size_of
+from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
@@ -50,7 +50,6 @@ from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl.context import already_exists
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers
-from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
@@ -220,19 +219,7 @@ class LocalCluster:
             if _unfinished(await self._state(name)).attempt != planned.attempt:
                 raise _no_restore()
 
-        if self._landing.takes(planned.attempt, size_of(data)):
-            ahead = new_marks(data, planned.keys)
-            return await self._landing.write(planned.attempt, planned.plan, data, ahead, check)
-        writes = new_rows(data, planned.keys)
-
-        async def store() -> None:
-            async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:
-                await check()
-                await now.write(writes)
-
-        if writes:
-            await repeated(self._coordinator, store)
-        return len(writes)
+        return await self._landing.store(planned.attempt, planned.plan, planned.keys, data, check)
 
     async def finish_restore(self, name: str) -> None:
         """Make all that was restored visible at once."""

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from shardforge.backup.names import Object, cut
 from shardforge.backup.table_copy import table_copy
-from shardforge.encoding.keys import prefix_end
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
@@ -29,6 +29,8 @@ from shardforge.sql.stored.references import ROLES, Kind, Reference, rewritten
 
 CATALOG_SPANS: Final = tuple((start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX))
 """Where the rows are that a plan is made from."""
+PLANS_PREFIX: Final = meta_key("restore", "plan")
+"""Where the plans of unfinished restores are."""
 
 D = TypeVar("D", bound=Descriptor)
 

@@ -100,6 +100,16 @@ class State:
                 yield Blocks(self.at, page, outlook.after(high)), high
 
 
+async def changes_since(
+    archive: Archive, backup: Backup, after: Timestamp, at: Timestamp, spans: Sequence[Bounds]
+) -> AsyncGenerator[Versions, None]:
+    """The keys in the spans that one backup shows as changed after a timestamp, each as it is at a later one."""
+    async with aclosing(_Run(archive, backup, at, _AHEAD).read(spans, after)) as parts:
+        async for part in parts:
+            yield part
+            await yield_now()
+
+
 def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
     return [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
 
@@ -215,18 +225,20 @@ class _Run:
             async for found in blocks:
                 yield found
 
-    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
+    async def read(self, spans: Sequence[Bounds], after: int = 1) -> AsyncGenerator[Versions, None]:
         """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
         done = b""
         async with aclosing(self._fetched(await self.wanted(spans), self._archive.pairs)) as blocks:
             async for _, pairs in blocks:
                 for start in range(0, len(pairs), PAIRS_A_TURN):
-                    newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], 1, self._at, done)
+                    newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], after, self._at, done)
                     if newest:
                         done = mvcc.key_of(newest[-1][0])
                         rows = {key[1:-8]: value if key[-1] & 1 else None for key, value in newest}
                         if rows := _inside(rows, spans):
                             yield rows
+                    else:
+                        await yield_now()  # of a full backup, a standby may want hardly anything
 
 
 def _is_passed_over(block: Block, before: bytes, at: Timestamp) -> bool:

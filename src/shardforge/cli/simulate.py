@@ -40,9 +40,9 @@ def simulate(
     """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
     from shardforge.sim.faults import KINDS
     from shardforge.sim.run import simulate as simulate_one
-    from shardforge.sim.workloads.basic import WORKLOADS
+    from shardforge.sim.workloads.basic import ALL_WORKLOADS, WORKLOADS
 
-    works = _chosen("--workload", workload, list(WORKLOADS))
+    works = _chosen("--workload", workload, list(WORKLOADS if upgrade else ALL_WORKLOADS))
     kinds = _chosen("--faults", faults, list(KINDS)) if faults != "none" else []
     if observers >= nodes:
         fail(QueryError("--observers: somebody has to vote", "22023"))

@@ -18,6 +18,8 @@ from typing import Any, Final, Protocol
 from shardforge.adapters import logs
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.schedule.job import OpenArchive, ScheduledBackups, open_stored
+from shardforge.backup.standby.follower import Follower
+from shardforge.backup.standby.source import OpenFollowed, open_source
 from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
 from shardforge.config.live import LiveConfig
@@ -93,6 +95,7 @@ class Lifecycle:
         cluster_id: str,
         machine: NodeId | None = None,
         open_archive: OpenArchive = open_stored,
+        open_followed: OpenFollowed = open_source,
     ) -> None:
         """It starts and stops the `services`. `settings` bound what its controllers move."""
         self.services = services
@@ -132,6 +135,7 @@ class Lifecycle:
         self._open_archive = open_archive
         self._backups: ScheduledBackups | None = None
         self._cluster_id = cluster_id
+        self._open_followed = open_followed
         self._host = services.host
         self._peering = peering
         self._links = peering.link_watch
@@ -206,6 +210,7 @@ class Lifecycle:
             incarnation.store.while_controller(backups.cancel_abandoned)
             self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
             incarnation.store.while_controller(self._backups.run)
+            incarnation.store.while_controller(Follower(incarnation.instance, self._open_followed).run)
             self._sessions.serve(incarnation.instance)
             self._attempted(None)
             await self._end(await self._watch(incarnation.store))

@@ -80,6 +80,7 @@ class Client:
         self.unexpected: list[str] = []
         """Errors that no client should ever be told."""
         self.time = world.time
+        self.places = world.places
         self._world = world
         self._nodes = nodes
         self._counted = deque([(0.0, 0)])

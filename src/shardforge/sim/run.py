@@ -29,7 +29,7 @@ from shardforge.sim.faults import KINDS, Faults
 from shardforge.sim.loop import SimLoop
 from shardforge.sim.sickness import SicknessTrials
 from shardforge.sim.upgrade import Upgrade
-from shardforge.sim.workloads.basic import UNWIRED, WORKLOADS, Workload
+from shardforge.sim.workloads.basic import ALL_WORKLOADS, UNWIRED, Workload
 from shardforge.sim.world import World
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
@@ -216,7 +216,7 @@ class _Simulation:
             node.on_key = self._check_keys
         self._upgrade = Upgrade(world, self._nodes) if upgrading else None
         self._faults = Faults(world, self._nodes, faults)
-        self._workload: Workload = WORKLOADS[report.workload]()
+        self._workload: Workload = ALL_WORKLOADS[report.workload]()
         wired = report.workload not in UNWIRED
         self._clients = [Client(world, self._nodes, number, wired=wired) for number in range(CLIENTS)]
         self._over = asyncio.Event()

@@ -10,10 +10,11 @@ import asyncio
 import errno
 import random
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from shardforge.backup.archive import Archive
 from shardforge.ids import NodeId
 from shardforge.ports import Synced, sync_each
 from shardforge.sim.true_time import TrueTime
@@ -54,6 +55,8 @@ class World:
         self.random = random.Random(seed)
         self.time = TrueTime()
         self.weather = Weather()
+        self.places: dict[str, Callable[[], Awaitable[Archive]]] = {}
+        """Opens the backups that a standby may follow, by the name of their place."""
         self.networks: dict[str, SimNetwork] = {}
         """The running processes, by their addresses. A copy has its original's id, and shares the faults of that id."""
         self.apart: set[frozenset[str]] = set()

@@ -32,6 +32,7 @@ from shardforge.sim.workloads.moments import Moments
 from shardforge.sim.workloads.queue import Queue
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.seats import Seats
+from shardforge.sim.workloads.standby import Standby
 from shardforge.sim.workloads.tickets import Tickets
 from shardforge.sim.workloads.triggers import Triggers
 from shardforge.sim.workloads.twins import Twins
@@ -466,6 +467,8 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "moments": Moments,
     "definitions": Definitions,
 }
-"""The workloads by the names that --workload takes."""
-UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber")
+"""The workloads that suit a cluster of any version and kind."""
+ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {**WORKLOADS, "standby": Standby}
+"""The workloads by the names that --workload takes. A standby needs the newest version, and synchronous commits."""
+UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber", "standby")
 """The workloads whose clients do more than execute statements, and so need the session itself."""

@@ -456,6 +456,12 @@ class CatalogStore:
         self._next_oid += 1
         return self._next_oid - 1
 
+    def forget_reserved(self) -> None:
+        """Give up the oids, row numbers and values of sequences that this process has reserved."""
+        self._next_oid = self._oid_limit = 0
+        for memory in (self.row_numbers.blocks, *self.sequences.memories()):
+            memory.clear()
+
     async def _reserve_oids(self) -> None:
         first = await transact(self.coordinator, _take_oids)
         if self._next_oid >= self._oid_limit:  # else another task filled it meanwhile

@@ -49,7 +49,7 @@ def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
     """A function that renumbers the oids in a stored row; None for a table whose rows have none."""
     types = [oid for _, oid in table.layouts[-1]]
     has_roles = (table.schema_id, table.name) == (PG_TOAST, METADATA)
-    if not has_roles and not any(oid in RECORD_OIDS for oid in types):
+    if not numbers.changes_any or not (has_roles or any(oid in RECORD_OIDS for oid in types)):
         return None
     codec = RowCodec(table.layouts, missing_values(table))
 

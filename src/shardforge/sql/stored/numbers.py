@@ -31,6 +31,11 @@ class Numbers:
         self._oids = oids
         self._namesakes = namesakes or {}
 
+    @property
+    def changes_any(self) -> bool:
+        """Whether any oid gets a new one."""
+        return bool(self._oids)
+
     def of(self, oid: int) -> int:
         """The new oid of an object, also of the array over a type."""
         if oid >= ROW_OIDS.start:

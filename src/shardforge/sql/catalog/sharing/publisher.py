@@ -48,7 +48,7 @@ class Publisher:
 
         The work goes on if the caller is cancelled. Raises: what a commit raises; the transaction has ended then.
         """
-        await _outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
+        await outcome_of(self._peers.tasks.spawn(self._commit(transaction, changes, statistics or {})))
 
     async def _commit(self, transaction: Transaction, changes: Sequence[Change], statistics: Renewals) -> None:
         owner = LockOwner()
@@ -131,7 +131,7 @@ class Publisher:
         self._unannounced = 0
 
 
-async def _outcome_of(task: asyncio.Task[None]) -> None:
+async def outcome_of(task: asyncio.Task[None]) -> None:
     """Wait for one of `PeerGroup.tasks`, which goes on if the caller is cancelled. Raises: 57P01 if it was ended."""
     await asyncio.wait({task})
     if task.cancelled():

@@ -1,0 +1,226 @@
+"""What the first cluster's rows of the meta shard become on a standby.
+
+Descriptors, sequences and the oid counter are taken over. Some rows name stored data that no reader of the standby may
+see: temporary objects, the markers of DDL that fills or has dropped a storage, and the plans of restores. The standby
+keeps these rows aside, where the purge does not look.
+
+    s standby aside <the first cluster's key>
+
+Invariant: a storage or an index is purged when neither a descriptor nor a row that is aside names it any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.backup.plan import PLANS_PREFIX, Plan
+from shardforge.backup.state import Versions
+from shardforge.encoding.keys import meta_key, prefix_end
+from shardforge.ids import Bounds
+from shardforge.scheduler.yielding import each, run_preemptible
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Database, Schema, Table
+from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.stored_rows import names_of, put_locked, stored_rows
+from shardforge.sql.stored.references import Kind, MissingError, own_oids, pruned
+from shardforge.txn.coordinator import Transaction
+
+_ASIDE: Final = meta_key("standby", "aside")
+_PREFIXES: Final = (codec.CATALOG_PREFIX, codec.OID_COUNTER, codec.DROPPED_PREFIX, PLANS_PREFIX, codec.SEQUENCE_PREFIX)
+SPANS: Final[list[Bounds]] = sorted((prefix, prefix_end(prefix)) for prefix in _PREFIXES)
+"""Where the rows of the meta shard are that a standby reads. All others belong to their cluster."""
+
+
+def tables_in(rows: Mapping[bytes, bytes | None]) -> Iterator[Table]:
+    """The tables whose stored rows some rows of the meta shard name. It yields."""
+    for key, value in each(rows.items()):
+        if value is None:
+            continue
+        if key.startswith(codec.DROPPED_PREFIX):
+            yield codec.decode_dropped(value).table
+        elif key.startswith(PLANS_PREFIX):
+            yield from (table for _, table in msgspec.msgpack.decode(value, type=Plan).tables)
+        elif key.startswith(codec.CATALOG_PREFIX) and isinstance(found := codec.decode_row(value)[1], Table):
+            yield found
+
+
+async def put_aside(transaction: Transaction, rows: Versions) -> None:
+    """Note the tables of a moment before their rows are landed, so that none is forgotten if another moment follows."""
+    naming = (codec.CATALOG_PREFIX, codec.DROPPED_PREFIX, PLANS_PREFIX)
+    await put_locked(transaction, {_ASIDE + key: value for key, value in rows.items() if key.startswith(naming)})
+
+
+async def without_unfinished(catalog: CatalogStore) -> Versions:
+    """The changes that end what the first cluster has left unfinished: all that is aside, and half-built indexes."""
+    aside, described = await stored_rows(catalog.coordinator, _ASIDE, codec.CATALOG_PREFIX)
+    changed: Versions = {key.removeprefix(_ASIDE): None for key, _ in aside}
+    return changed | await run_preemptible(_with_public_indexes, described)
+
+
+def _with_public_indexes(rows: list[tuple[bytes, bytes]]) -> Versions:
+    changed: Versions = {}
+    for key, row in each(rows):
+        database, found = codec.decode_row(row)
+        if isinstance(found, Table):
+            public = tuple(index for index in found.indexes if index.state == "public")
+            if public != found.indexes:
+                changed[key] = codec.encode_row(database, replace(found, indexes=public))
+    return changed
+
+
+async def write_definitions(
+    catalog: CatalogStore, transaction: Transaction, rows: Versions, *, is_whole: bool
+) -> list[Change]:
+    """Write what changed rows of `SPANS` mean here, and return the changes to publish. `is_whole`: these are all."""
+    if not rows:
+        return []
+    coordinator = catalog.coordinator
+    await catalog.catch_up()
+    [found] = await stored_rows(coordinator, _ASIDE)
+    aside = {key.removeprefix(_ASIDE): value for key, value in found}
+    if is_whole:
+        own = await stored_rows(coordinator, codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX)
+        rows = dict.fromkeys([*aside, *(key for some in own for key, _ in some)]) | rows
+    keys = [key for key in rows if key.startswith(codec.CATALOG_PREFIX)]
+    transaction.begin_statement()
+    stored = dict(zip(keys, await transaction.get_many(keys), strict=True))
+    translation = _Translation(catalog, aside)
+    await run_preemptible(translation.take, rows, stored)
+    writes = translation.writes
+    for dropped in await run_preemptible(translation.lost):
+        # An oid of this cluster may be one of the first cluster's too, so a timestamp names the marker.
+        writes[codec.dropped_key(-await coordinator.oracle.next())] = codec.encode(dropped)
+    if (counter := rows.get(codec.OID_COUNTER)) is not None:
+        _, ours = await transaction.claim(codec.OID_COUNTER)
+        writes[codec.OID_COUNTER] = max(counter, ours or counter, key=codec.decode_int)
+    await put_locked(transaction, writes)
+    if translation.ahead:
+        await coordinator.oracle.next()  # another controller may have written them later than this one has heard
+        catalog.note_unseen(translation.ahead)
+    return [*translation.removed, *translation.made]
+
+
+class _Translation:
+    """Turns changed rows of the first cluster into this one's writes and changes. Its methods yield."""
+
+    def __init__(self, catalog: CatalogStore, aside: Mapping[bytes, bytes]) -> None:
+        self.writes: Versions = {}
+        self.removed: list[Change] = []
+        self.made: list[Change] = []
+        self.ahead: list[int] = []
+        """The storages of new tables whose rows were committed before, so that older snapshots may see a part."""
+        self._catalog = catalog
+        self._before = aside
+        self._aside: Versions = dict(aside)
+        self._names: Versions = {}
+        self._replaced: list[Table] = []
+        """The tables as rows have named them that change now."""
+
+    def take(self, rows: Versions, stored: Versions) -> None:
+        """Translate the rows. `stored` has this cluster's descriptors under their keys."""
+        self._aside.update({key: None for key in rows if key in self._before})
+        self._replaced += tables_in({key: row for key, row in self._before.items() if key in rows})
+        described = {key: codec.decode_row(row) for key in each(stored) if (row := rows[key]) is not None}
+        private = _private_oids([found for _, found in described.values()], self._aside)
+        filled = {storage_number(table) for table in self._replaced}
+        for key, row in each(rows.items()):
+            if key in stored:
+                database, found = described.get(key, (0, None))
+                shown = None if found is None else _shown(found, private)
+                if found is not None and shown is None:
+                    self._aside[key] = row
+                self._describe(key, stored[key], database, shown, filled)
+            elif key.startswith(codec.SEQUENCE_PREFIX):
+                self.writes[key] = row
+            elif key != codec.OID_COUNTER:
+                self._aside[key] = row
+        self.writes |= self._names
+        self.writes |= {_ASIDE + key: row for key, row in self._aside.items() if row != self._before.get(key)}
+
+    def _describe(self, key: bytes, row: bytes | None, database: int, new: Descriptor | None, filled: set[int]) -> None:
+        was_in, old = (0, None) if row is None else codec.decode_row(row)
+        if isinstance(old, Table) and isinstance(new, Table):
+            new = replace(new, readable_from=old.readable_from)
+        if old == new:
+            return
+        if isinstance(new, Table):
+            new = self._with_own_times(database, new, filled)
+        names = [] if new is None else names_of(database, new)
+        if old is not None:
+            old_names = names_of(was_in, old)
+            for name in old_names:
+                self._names.setdefault(name, None)
+            kind = KIND_OF[type(old)]
+            # Objects may have swapped their names. Only these kinds bear that without leaving first.
+            if new is None or (old_names != names and kind not in ("relation", "database", "role", "schema")):
+                self.removed.append(Change(kind, was_in, old.id, None))
+            if isinstance(old, Table):
+                self._replaced.append(old)
+        self.writes[key] = None if new is None else codec.encode_row(database, new)
+        if new is not None:
+            self._names.update(dict.fromkeys(names, codec.encode(new.id)))
+            self.made.append(Change(KIND_OF[type(new)], database, new.id, new))
+
+    def _with_own_times(self, database: int, table: Table, filled: set[int]) -> Table:
+        """The table with this cluster's timestamps in place of the first one's (rule R9)."""
+        snapshot = self._catalog.snapshot_of(database)
+        known = None if snapshot is None else snapshot.table_by_id(table.id)
+        if known is None and storage_number(table) in filled:
+            self.ahead.append(storage_number(table))
+        return replace(table, readable_from={} if known is None else known.readable_from)
+
+    def lost(self) -> list[codec.Dropped]:
+        """The stored rows and entries that nothing names after these changes."""
+        made = [change.descriptor for change in self.made if isinstance(change.descriptor, Table)]
+        named = _places([*made, *tables_in(self._aside)])
+        if _places(self._replaced) <= named:
+            return []
+        changed = {change.id for change in (*self.removed, *self.made) if change.kind == "relation"}
+        for database in self._catalog.databases():
+            relations = self._catalog.current(database.name).relations()
+            named |= _places([one for one in relations if isinstance(one, Table) and one.id not in changed])
+        found = []
+        for table in each(self._replaced):
+            if places := _places([table]) - named:
+                found.append(codec.Dropped(table, tuple(sorted(number for _, number in places))))
+                named |= places
+        return found
+
+
+def _places(tables: list[Table]) -> set[tuple[int, int]]:
+    """The numbers by which keys name each index of some tables."""
+    return {(storage_number(table), index.number) for table in each(tables) for index in table.indexes}
+
+
+def _private_oids(changed: list[Descriptor], aside: Versions) -> set[int]:
+    """The oids of all that only the first cluster can use: temporary objects, and subscriptions."""
+    known = [codec.decode_row(row)[1] for key, row in aside.items() if row and key.startswith(codec.CATALOG_PREFIX)]
+    objects = [*changed, *known]
+    temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
+    return {
+        oid
+        for found in each(objects)
+        if isinstance(found, Subscription) or not temporary.isdisjoint((found.id, getattr(found, "schema_id", 0)))
+        for oid in own_oids(found)
+    }
+
+
+def _shown(found: Descriptor, private: set[int]) -> Descriptor | None:
+    """An object without its links to private ones; None if it is private, or a part of such an object."""
+    if not private or isinstance(found, Database):
+        return found
+    if found.id in private:
+        return None
+    try:
+        new, _ = pruned(found, lambda reference: reference.kind is not Kind.LINK or reference.oid not in private)
+    except MissingError:
+        return None
+    return replace(new, inheritance=None) if isinstance(new, Table) and new.inheritance == Inheritance() else new

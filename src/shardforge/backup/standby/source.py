@@ -1,0 +1,77 @@
+"""The place that a standby reads. A slow one is waited for, except by a promotion."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
+from typing import Final, TypeVar
+
+from shardforge.backup.archive import Archive
+from shardforge.backup.place import Place, StoredPlace
+from shardforge.errors import DatabaseError, StorageError, unsupported
+
+SILENCE_SECONDS: Final = 5.0
+"""A promotion goes on without a place that has failed, or has not answered, for this long."""
+
+T = TypeVar("T")
+OpenFollowed = Callable[[str, str], Awaitable[Archive]]
+"""Opens the backups at a place, with the path of their key file or an empty one."""
+
+
+class SourceError(StorageError):
+    """The backups cannot be read, or do not go on. The standby's own cluster is not at fault."""
+
+
+async def open_source(place: str, key_file: str) -> Archive:
+    """The backups in a folder or an object store. A file system may hang, so a thread looks for the folder."""
+    return await Archive.open(await asyncio.to_thread(StoredPlace, place), Path(key_file) if key_file else None)
+
+
+async def watched(opening: Awaitable[Archive], is_hurried: Callable[[], bool]) -> Archive:
+    """An archive that only reads. Its place raises SourceError, also after a silence while `is_hurried`."""
+    archive = await _answer(opening, is_hurried)
+    return Archive(_Watched(archive.place, is_hurried), archive.header, archive.codec, archive.run, archive.token)
+
+
+class _Watched:
+    """The `Place` of `watched`."""
+
+    def __init__(self, place: Place, is_hurried: Callable[[], bool]) -> None:
+        self._place = place
+        self._is_hurried = is_hurried
+
+    async def get(self, name: str) -> bytes | None:
+        return await _answer(self._place.get(name), self._is_hurried)
+
+    async def part(self, name: str, start: int, length: int) -> bytes:
+        return await _answer(self._place.part(name, start, length), self._is_hurried)
+
+    async def names(self, prefix: str = "") -> dict[str, int]:
+        return await _answer(self._place.names(prefix), self._is_hurried)
+
+    async def put(self, name: str, data: bytes) -> None:
+        raise _only_read()
+
+    async def put_new(self, name: str, data: bytes) -> None:
+        raise _only_read()
+
+    async def delete(self, names: Iterable[str]) -> None:
+        raise _only_read()
+
+
+def _only_read() -> DatabaseError:
+    return unsupported("changing the place that a standby follows")
+
+
+async def _answer(call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
+    task = asyncio.ensure_future(call)
+    try:
+        while not (await asyncio.wait({task}, timeout=SILENCE_SECONDS))[0]:
+            if is_hurried():
+                raise StorageError("the place of the backups does not answer")
+        return task.result()
+    except DatabaseError as error:
+        raise SourceError(error.message, error.sqlstate) from error
+    finally:
+        task.cancel()
