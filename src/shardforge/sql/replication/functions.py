@@ -115,7 +115,8 @@ class ReplicationFunctions:
 
         async def write(transaction: Transaction) -> Transaction:
             write_entries(transaction, session.catalog.database.id, [Message(prefix, content, transactional)])
-            transaction.has_emitted = transaction.passes_gate = True
+            transaction.has_emitted = True
+            transaction.passes_gate = True
             return transaction
 
         if transactional:
