@@ -1,15 +1,20 @@
 """A full backup, a restore and a new replica beside `pg_basebackup`, and what writers feel of a backup.
 
     python -m bench.backups [--megabytes 1000] [--clients 4] [--seconds 15]
+    python -m bench.backups --every 10 [--rounds 18] [--clients 4]
 
 Both servers hold the same rows of 1.8 kB that compress little. Each job is first measured alone, in the processor time
 of all servers, workers and commands, until they have come to rest. Then both backups are made under TPC-B, unless
 --clients is 0. That backup of ShardForge is restored too, and pgbench's sums must agree there.
+
+With --every, only the cost of `backup run` at that interval is measured: the processor time for each transaction of
+TPC-B, of the node, its workers and the command. It is compared with that before and after, as the pace drifts.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import base64
 import random
 import re
@@ -27,10 +32,13 @@ from typing import NamedTuple
 
 import psycopg
 
-from bench.load import consistent, loaded, pgbench_command
+from bench.load import consistent, loaded, pgbench, pgbench_command
 from bench.report import Report
 from bench.servers import Running, beside_postgres, postgres_folder, start_shardforge
-from shardforge.client import connect
+from shardforge.backup.archive import Archive
+from shardforge.backup.place import StoredPlace
+from shardforge.client import AsyncClient, connect
+from shardforge.client.backups import RemoteCluster
 
 ROW_BYTES = 1800
 ROWS_A_WRITE = 500
@@ -39,6 +47,7 @@ REST_SHARE = 0.04
 """A server is at rest when it takes less than this part of a core for `REST_SECONDS`."""
 WAITS_MAX = 600
 PROGRESS = re.compile(r"progress: ([0-9.]+) s, ([0-9.]+) tps")
+PROCESSED = re.compile(r"actually processed: (\d+)")
 
 
 class Measured(NamedTuple):
@@ -215,13 +224,93 @@ def beside_writers(report: Report, postgres: Running, ours: Running, clients: in
         report.note("pgbench's sums agree there", consistent(other))
 
 
+class Spell(NamedTuple):
+    """Some time of TPC-B, and the processor time that it took."""
+
+    transactions: int
+    node_seconds: float
+    command_seconds: float
+
+
+def spell(node: Running, clients: int, seconds: int, command: Running | None = None) -> Spell:
+    """Let pgbench write for some seconds, perhaps beside a command that makes backups."""
+    before = node.cpu_seconds(), command.cpu_seconds() if command else 0.0
+    told = pgbench(node, "-n", "-c", str(clients), "-j", "1", "-T", str(seconds), "-M", "prepared")
+    [count] = PROCESSED.findall(told)
+    return Spell(int(count), node.cpu_seconds() - before[0], command.cpu_seconds() - before[1] if command else 0.0)
+
+
+def spell_with_backups(node: Running, clients: int, seconds: int, every: int) -> Spell:
+    """A spell beside `backup run`, after its first, full backup. Afterwards the cluster keeps no versions for it."""
+    with tempfile.TemporaryDirectory(prefix="backup-bench-") as name:
+        host = f"127.0.0.1:{node.port}"
+        words = [
+            sys.executable,
+            "-u",
+            "-m",
+            "shardforge",
+            "backup",
+            "run",
+            name,
+            "--every",
+            f"{every}s",
+            "--host",
+            host,
+        ]
+        with subprocess.Popen(words, stdout=subprocess.PIPE) as process:
+            try:
+                assert process.stdout is not None, "it is a pipe"
+                if not process.stdout.readline():
+                    sys.exit("backup run has failed")
+                found = spell(node, clients, seconds, Running("backup run", 0, process, Path(name)))
+            finally:
+                process.terminate()
+        asyncio.run(_release(host, name))
+    return found
+
+
+async def _release(host: str, folder: str) -> None:
+    async with AsyncClient(host) as client:
+        await RemoteCluster(client.call).release((await Archive.open(StoredPlace(folder))).header.place)
+
+
+def at_intervals(clients: int, every: int, rounds: int) -> None:
+    """Report what backups at an interval add to the processor time of a transaction."""
+    node = start_shardforge()
+    try:
+        loaded(node, 1)
+        spell(node, clients, every)  # plans and caches become warm
+        seconds = rounds * every + 1
+        alone = [spell(node, clients, seconds // 2)]
+        beside = [spell_with_backups(node, clients, seconds, every)]
+        alone.append(spell(node, clients, seconds // 2))
+    finally:
+        node.stop()
+    report = Report("backups-at-intervals", ["alone", f"a backup every {every} s"])
+    counts = [sum(one.transactions for one in spells) for spells in (alone, beside)]
+    nodes = [
+        sum(one.node_seconds for one in spells) / count for spells, count in zip((alone, beside), counts, strict=True)
+    ]
+    command = beside[0].command_seconds / counts[1]
+    report.figures("transactions", counts)
+    report.figures("node and workers: CPU us each", [one * 1e6 for one in nodes])
+    report.note("the command: CPU us for each transaction", round(command * 1e6, 1))
+    report.note("writers keep, if all shares one core", round(nodes[0] / (nodes[1] + command), 3))
+    report.save()
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--megabytes", type=int, default=1000)
     parser.add_argument("--clients", type=int, default=4)
     parser.add_argument("--seconds", type=int, default=15, help="of load before the backup")
+    parser.add_argument("--every", type=int, default=0, help="measure only backups at this interval, in seconds")
+    parser.add_argument("--rounds", type=int, default=18, help="of that interval; from 16 on a merge is among them")
     options = parser.parse_args()
+    if options.every:
+        at_intervals(options.clients, options.every, options.rounds)
+        return
     if postgres_folder() is None:
         sys.exit("PostgreSQL's server programs are needed")
     with beside_postgres() as (postgres, ours):

@@ -6,6 +6,8 @@
     ownership the cluster that may write to a place
     creation  makes one backup
     schedule  makes them at intervals, in the controller or in `backup run`
+    merging   merges runs of small backups at the place
+    levels    decides which backups are merged, and which one a new backup continues
     state     combines several backups into the state at one moment
     cutting   cuts the blocks of such a state into pages
     recovery  restores such a state into a cluster

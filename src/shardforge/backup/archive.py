@@ -5,7 +5,10 @@
     20261218T140307.123456Z/started     of a backup that is not finished: what it needs to go on
     20261218T140307.123456Z/000001.sfb  its files (`blocks`)
     20261218T140307.123456Z/manifest    the backup: `Backup`, as JSON
+    20261218T140307.123456Z/merged-01-5e1f09c2-20261218T140307.123456Z/
+                                        files and manifest of a merged backup that ends with that one (`merging`)
 
+No manifest is ever changed. A merged backup supersedes those whose moments it has, and a survey leaves them out.
 A backup without a manifest is none: whoever makes the next one goes on with it, or removes it. A backup whose
 manifest is damaged is left out, with a warning, and so are those that continue it.
 """
@@ -16,7 +19,7 @@ import logging
 import re
 import secrets
 from asyncio import gather, to_thread
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -24,6 +27,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from shardforge.backup import blocks
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
@@ -36,6 +40,8 @@ from shardforge.txn.feeds.history import Wanted
 FORMAT: Final = 1
 HEADER: Final = "shardforge-backup.json"
 _FOLDER: Final = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)/(\w+)(\.sfb)?$")
+MERGED_FOLDER: Final = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)/merged-(\d\d)-\w+-\1(?=/)")
+"""The beginning of the names of a merged backup's files, with its id and its level."""
 
 _TAIL_BYTES: Final = 64 << 10
 """Read of a file at once, as its index is there."""
@@ -118,6 +124,17 @@ class Backup(msgspec.Struct, frozen=True):
     """The segments that date the timestamps from `since` to `until`."""
     cluster: str = ""
     """The id of the cluster; empty if the command or the node was of an earlier release."""
+    level: int = 0
+    """0 for a backup as it was made. A merged one has a higher level than its parts."""
+    subfolder: str = ""
+    """Where a merged backup lies in the folder of its id. The names of its files begin with this."""
+    merged_at: Timestamp = Timestamp(0)
+    """The timestamp of the newest backup at the place when the merge ended."""
+
+    @property
+    def folder(self) -> str:
+        """The folder of its manifest. A merged backup has the id of its last part, but a folder of its own."""
+        return f"{self.id}/{self.subfolder}" if self.subfolder else self.id
 
     @property
     def time_us(self) -> int:
@@ -138,6 +155,12 @@ class Backup(msgspec.Struct, frozen=True):
         """Whether it brings a moment, with those that it continues."""
         return at == self.until or self.since <= at < self.until
 
+    def stands_for(self, backup: str) -> bool:
+        """Whether it is the backup of that id, or a merged one that has the moment of that one."""
+        if not self.level:
+            return backup == self.id
+        return id_of(self.after) < backup and id_of(self.since) <= backup <= self.id
+
 
 class Survey(NamedTuple):
     """The finished backups at a place."""
@@ -145,7 +168,11 @@ class Survey(NamedTuple):
     usable: list[Backup]
     """The usable backups, in order. The manifests of each, and of all that it continues, can be read."""
     unusable: dict[str, str]
-    """Why each of the others cannot be restored, by its id."""
+    """Why each of the others cannot be restored, by its folder."""
+    superseded: list[Backup]
+    """Those that are still there, although a usable merged backup has all their moments."""
+    names: Mapping[str, int]
+    """The listing that all this was made from."""
 
 
 def id_of(timestamp: Timestamp) -> str:
@@ -170,6 +197,8 @@ class Archive:
         self.codec = codec
         self.run = run
         self.token = token
+        self.unmergeable: set[str] = set()
+        """The folders of backups that a merge could not read. It does not try them again."""
         self._known: dict[tuple[str, int], Backup] = {}
         """Manifests that were read, by name and size. Only damage changes one."""
         self._warned: set[str] = set()
@@ -211,55 +240,54 @@ class Archive:
 
     async def backups(self) -> list[Backup]:
         """The finished ones that can be restored, in order. Each of the others is logged once."""
-        usable, unusable = await self.survey()
-        for name in sorted(unusable.keys() - self._warned):
-            log.warning("backup %s is left out: %s", name, unusable[name])
-        self._warned = set(unusable)
-        return usable
+        survey = await self.survey()
+        for name in sorted(survey.unusable.keys() - self._warned):
+            log.warning("backup %s is left out: %s", name, survey.unusable[name])
+        self._warned = set(survey.unusable)
+        return survey.usable
 
     async def survey(self) -> Survey:
-        """Read the manifests of all finished backups."""
-        files = sorted(file for file in (await self.place.names()).items() if file[0].endswith("/manifest"))
-        usable: dict[str, Backup] = {}
-        unusable: dict[str, str] = {}
-        for start in range(0, len(files), _READ_AT_ONCE):
-            some = files[start : start + _READ_AT_ONCE]
-            for (name, _), found in zip(some, await gather(*map(self._manifest, some)), strict=True):
-                if isinstance(found, str):
-                    unusable[name.removesuffix("/manifest")] = found
-                elif found is not None and found.base and found.base not in usable:
-                    fault = "cannot be restored" if found.base in unusable else "is missing"
-                    unusable[found.id] = f"backup {found.base} {fault}, which {found.id} continues"
-                elif found is not None:
-                    usable[found.id] = found
-        return Survey(list(usable.values()), unusable)
+        """List the place, and read the manifests that were not read before."""
+        names = await self.place.names()
+        while True:
+            files = sorted(file for file in names.items() if file[0].endswith("/manifest"))
+            read: dict[tuple[str, int], Backup | str | None] = {file: self._known.get(file) for file in files}
+            new = [file for file in files if read[file] is None]
+            for start in range(0, len(new), _READ_AT_ONCE):
+                some = new[start : start + _READ_AT_ONCE]
+                read.update(zip(some, await gather(*(self._manifest(name) for name, _ in some)), strict=True))
+            self._known = {file: found for file, found in read.items() if isinstance(found, Backup)}
+            # A manifest that has gone meanwhile may have been merged into one that the listing lacks.
+            if all(read[file] is not None for file in new) or names == (later := await self.place.names()):
+                break
+            names = later
+        damaged = {name.removesuffix("/manifest"): why for (name, _), why in read.items() if isinstance(why, str)}
+        return await self.run(partial(_survey, list(self._known.values()), damaged, names))
 
-    async def _manifest(self, file: tuple[str, int]) -> Backup | str | None:
+    async def _manifest(self, name: str) -> Backup | str | None:
         """The backup, or what is wrong with its manifest; None if it was removed meanwhile."""
-        if file in self._known:
-            return self._known[file]
-        name = file[0]
         found = await self.document(name, Backup)
-        if isinstance(found, Backup):
-            if not (
-                0 < found.until < 2**57 and found.id == id_of(found.until) and name.endswith(f"{found.id}/manifest")
-            ):
-                return blocks.damaged(name).message
-            self._known[file] = found
+        if isinstance(found, Backup) and not (
+            0 < found.until < 2**57
+            and 0 <= found.after <= found.since <= found.until
+            and found.id == id_of(found.until)
+            and name == f"{found.folder}/manifest"
+        ):
+            return blocks.damaged(name).message
         return found
 
-    async def unfinished(self) -> dict[str, Started | None]:
-        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged."""
-        folders: dict[str, set[str]] = {}
-        for name in await self.place.names():
-            match = _FOLDER.fullmatch(name)
-            if match:
-                folders.setdefault(match[1], set()).add(match[2])
+    async def unfinished(self, names: Iterable[str] | None = None) -> dict[str, Started | None]:
+        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged.
+
+        `names`: a listing of the place, if there is one at hand.
+        """
+        listed = list(await self.place.names() if names is None else names)
+        finished = {name.partition("/")[0] for name in listed if name.endswith("/manifest")}
+        others = (name for name in listed if name.partition("/")[0] not in finished)
         found = {}
-        for folder, files in sorted(folders.items()):
-            if "manifest" not in files:
-                started = await self.document(f"{folder}/started", Started)
-                found[folder] = started if isinstance(started, Started) else None
+        for folder in sorted({match[1] for name in others if (match := _FOLDER.fullmatch(name))}):
+            started = await self.document(f"{folder}/started", Started)
+            found[folder] = started if isinstance(started, Started) else None
         return found
 
     async def write(self, name: str, document: msgspec.Struct, *, once: bool = False) -> None:
@@ -320,6 +348,65 @@ class Archive:
         """A block's pairs, still compressed. Raises StorageError XX001."""
         stored = await self.place.part(name, block.offset, block.length)
         return await self.run(partial(blocks.packed_block, self.codec, stored, block, name))
+
+
+def _survey(found: Sequence[Backup], damaged: Mapping[str, str], names: Mapping[str, int]) -> Survey:
+    """Decide which of the backups whose manifests were read are usable."""
+    faults = dict(damaged)
+    for backup in found:
+        if backup.level and any(names.get(f"{backup.id}/{file.name}") != file.size for file in backup.files):
+            faults[backup.folder] = f"a file of backup {backup.folder} is missing, or has another size"
+    whole = [backup for backup in found if backup.folder not in faults]
+    hidden = superseded(found, _linked(whole))
+    folders = {backup.folder for backup in hidden}
+    usable = _linked([backup for backup in whole if backup.folder not in folders])
+    folders.update(backup.folder for backup in usable)
+    there = {name.partition("/")[0] for name in (*faults, *(backup.id for backup in found))}
+    for backup in whole:
+        if backup.folder not in folders:
+            fault = "cannot be restored" if backup.base in there else "is missing"
+            faults[backup.folder] = f"backup {backup.base} {fault}, which {backup.id} continues"
+    folders.update(backup.id for backup in usable)  # a merged backup has outlived the damage of its last part
+    return Survey(usable, {name: why for name, why in sorted(faults.items()) if name not in folders}, hidden, names)
+
+
+def _linked(backups: Sequence[Backup]) -> list[Backup]:
+    """Those that lead back to a full one, in order. One whose base was merged into another continues that one.
+
+    The merged one may reach further than that base. No harm comes of it, as both backups have those later changes.
+    """
+    linked: list[Backup] = []
+    ids: set[str] = set()
+    for backup in sorted(backups, key=lambda backup: backup.after):
+        base = backup.base
+        if base and base not in ids:
+            base = next((one.id for one in linked if one.cluster == backup.cluster and one.stands_for(base)), "")
+            if not base:
+                continue
+        linked.append(backup if base == backup.base else replace(backup, base=base))
+        ids.add(backup.id)
+    return sorted(linked, key=lambda backup: backup.until)
+
+
+def superseded(backups: Iterable[Backup], by: Iterable[Backup]) -> list[Backup]:
+    """Those of some backups whose moments are all in one merged backup among `by`. A full backup is never superseded.
+
+    Of two merges of the same parts the earlier one counts, so all processes agree on it.
+    """
+    merged = {backup.folder: backup for backup in by if backup.level}
+    asked = {backup.folder: backup for backup in backups if not backup.full}
+    widest: dict[str, Backup] = {}
+    found = []
+    for backup in sorted(
+        (asked | merged).values(), key=lambda one: (one.since, -one.until, not one.level, one.merged_at, one.folder)
+    ):
+        cover = widest.get(backup.cluster)
+        if cover is not None and cover.after < backup.until <= cover.until:
+            if backup.folder in asked:
+                found.append(backup)
+        elif backup.folder in merged:
+            widest[backup.cluster] = backup
+    return found
 
 
 def chain(backups: Sequence[Backup], last: Backup) -> list[Backup]:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 KEY_BYTES_MIN: Final = 32
+FILE_BYTES: Final = 24 << 20
+"""A file ends with the block that reaches this. So it fits into memory that the heap uses again."""
 _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
 _NONCE_BYTES: Final = 12

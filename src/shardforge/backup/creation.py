@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from shardforge import __version__
 from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, chain, id_of, moments
-from shardforge.backup.blocks import FileWriter
+from shardforge.backup.blocks import FILE_BYTES, FileWriter
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
     PROTECTION_SECONDS,
@@ -36,6 +36,7 @@ from shardforge.backup.cluster import (
     scheduled_protection,
 )
 from shardforge.backup.gauge import Gauge, Progress, silent
+from shardforge.backup.levels import base_in
 from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
@@ -44,12 +45,8 @@ from shardforge.scheduler.heap import reuse_large_blocks
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
-FILE_BYTES: Final = 24 << 20
-"""A file ends with the block that reaches this. So it fits into memory that the heap uses again."""
 FULL_SECONDS: Final = 7 * 86400
 """After this long a backup is a full one again, so that older ones can go."""
-CHAIN_MAX: Final = 24
-"""A restore reads this many backups at most: then one carries all that has changed since the last full one."""
 OTHERS_SECONDS: Final = 7 * 86400
 """A backup that another machine has not finished is removed after this long."""
 NOBODY: Final = 0
@@ -113,12 +110,16 @@ async def _make(
     held, has_changes = await _hold(cluster, hold, wants_changes=bool(keep_seconds))
     try:
         claim = await admit(archive, backups, held, take_over=take_over)
-        place = await _unfinished(cluster, archive, held, resumes=not take_over, scheduled=scheduled)
+        survey = await archive.survey()  # another backup may have ended before the hold
+        unfinished = await archive.unfinished(survey.names)
+        place = await _unfinished(cluster, archive, held, unfinished, resumes=not take_over, scheduled=scheduled)
     except QueryError:
         await patient(lambda: cluster.release(hold))
         raise
     if place is None:
-        place = await _begin(archive, hold, held, keep_seconds or held.keep_seconds, full=full, has_changes=has_changes)
+        backups = await archive.backups() if unfinished else survey.usable
+        seconds = keep_seconds or held.keep_seconds
+        place = await _begin(archive, backups, hold, held, seconds, full=full, has_changes=has_changes)
     else:
         await patient(lambda: cluster.release(hold))
         await _sign(archive, place, os.getpid(), scheduled=scheduled)
@@ -160,7 +161,7 @@ async def _keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own
     Raises: StorageError 55006 if the backup cannot be restored. The cluster then keeps what it has kept.
     """
     name, until, backups = archive.header.place, backup.until, await archive.backups()
-    if backup.id not in {one.id for one in backups}:
+    if not any(one.stands_for(backup.id) for one in reversed(backups)):
         message = f"backup {backup.base}, which this one continues, was removed or damaged meanwhile"
         raise StorageError(message, "55006", hint="Make the backup again.")
     if backup.full:
@@ -188,7 +189,13 @@ async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: boo
 
 
 async def _unfinished(
-    cluster: Cluster, archive: Archive, held: Held, *, resumes: bool, scheduled: bool
+    cluster: Cluster,
+    archive: Archive,
+    held: Held,
+    unfinished: Mapping[str, Started | None],
+    *,
+    resumes: bool,
+    scheduled: bool,
 ) -> _Place | None:
     """The cluster's backup that was interrupted, if it `resumes` one and its moment can still be read.
 
@@ -196,7 +203,7 @@ async def _unfinished(
     """
     found = None
     now = time.time_ns() // 1000
-    for name, started in (await archive.unfinished()).items():
+    for name, started in unfinished.items():
         is_inherited = scheduled and started is not None and started.scheduled and started.cluster == held.cluster
         if started is not None and started.process != NOBODY and not is_inherited:
             is_local = started.host == socket.gethostname()
@@ -206,7 +213,7 @@ async def _unfinished(
             if is_local and started.process != os.getpid() and _runs(started.process):
                 raise QueryError(f"process {started.process} is making a backup there", "55006")
         sizes = await archive.place.names(name)
-        if f"{name}/manifest" in sizes:
+        if any(file.endswith("/manifest") for file in sizes):
             continue  # its process has finished it since the first listing
         resumed = None
         # A file that the last controller has sent may yet arrive, and must not replace one of the same name.
@@ -223,7 +230,7 @@ async def _resumed(
     cluster: Cluster, archive: Archive, name: str, started: Started, sizes: Mapping[str, int]
 ) -> _Place | None:
     """Where an interrupted backup goes on; None if it could not be finished, or not be restored then."""
-    if started.base and started.base not in {backup.id for backup in await archive.backups()}:
+    if started.base and not any(backup.stands_for(started.base) for backup in await archive.backups()):
         return None
     files, cursor = [], b""
     for number, file in enumerate(sorted(file for file in sizes if file.endswith(".sfb")), 1):
@@ -298,9 +305,16 @@ async def _hold(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[He
 
 
 async def _begin(
-    archive: Archive, hold: str, held: Held, keep_seconds: float, *, full: bool, has_changes: bool
+    archive: Archive,
+    usable: Sequence[Backup],
+    hold: str,
+    held: Held,
+    keep_seconds: float,
+    *,
+    full: bool,
+    has_changes: bool,
 ) -> _Place:
-    backups = [backup for backup in await archive.backups() if _is_own(backup.cluster, held)]
+    backups = [backup for backup in usable if _is_own(backup.cluster, held)]
     last, until = _reached(backups, held), held.timestamp
     since = last if has_changes else until
     base = None if full else _base(backups, held, last, since)
@@ -337,13 +351,13 @@ def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
 
 
 def _base(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> Backup | None:
-    """The backup to continue: the `last` one, or the last full one where the chain gets long; None: none."""
+    """The backup to continue: the `last` one, or an earlier one where the chain gets long; None: none."""
     known = {backup.until: backup for backup in backups if backup.until <= since}
     newest_full = known.get(held.full)
     if newest_full is None or Timeline(held.timeline).age_us(held.full, held.timestamp) > FULL_SECONDS * 1_000_000:
         return None
     needed = chain(backups, known[last]) if last in known else [newest_full]
-    return needed[-1] if needed[0] == newest_full and len(needed) < CHAIN_MAX else newest_full
+    return base_in(needed) if needed[0] == newest_full else newest_full
 
 
 async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress: Progress) -> _Place:

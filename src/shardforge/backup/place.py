@@ -171,8 +171,8 @@ class StoredPlace:
             with suppress(NotFoundError, FileNotFoundError):
                 obstore.delete(self._store, name)
         if self._folder is not None:
-            for folder in {(self._folder / name).parent for name in names} - {self._folder}:
-                _remove_if_empty(folder)
+            for folder in sorted({folder for name in names for folder in Path(name).parents[:-1]}, reverse=True):
+                _remove_if_empty(self._folder / folder)
 
 
 def _connection_settings(url: str) -> dict[str, str]:
@@ -193,7 +193,9 @@ async def _on_thread(doing: str, call: Callable[[], T]) -> T:
 def _write_file(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
     """Write a file that only its owner can read. `publish` gives it its name, once its bytes are durable."""
     file = root / name
-    file.parent.mkdir(0o700, exist_ok=True)
+    folders = [root / folder for folder in Path(name).parents]
+    for folder in reversed(folders[:-1]):
+        folder.mkdir(0o700, exist_ok=True)
     staged = file.with_name(f"{file.name}#{secrets.randbits(62)}")
     try:
         with open(staged, "xb", opener=partial(os.open, mode=0o600)) as opened:
@@ -202,7 +204,7 @@ def _write_file(root: Path, name: str, data: bytes, publish: Callable[[Path, Pat
         publish(staged, file)
     finally:
         staged.unlink(missing_ok=True)
-    for folder in {file.parent, root}:
+    for folder in folders:
         _sync(folder)
 
 

@@ -3,6 +3,7 @@
 Each backup is a sorted run of versions. They are read side by side, a block at a time, up to the smallest key to which
 all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
 Only the catalog is read that way, and the rows for a cluster of release 0.4.0. Others get blocks (`cutting`).
+A backup may be merged and removed while it is read. Reading then goes on in the merged one, behind the last key.
 """
 
 from __future__ import annotations
@@ -41,8 +42,24 @@ class State:
         """A full one, and those that continue it."""
         self.at = at
         self._archive = archive
-        ahead = max(1, _AHEAD // len(backups))
-        self._runs = [_Run(archive, backup, at, ahead) for backup in backups]
+        self._runs = self._new_runs()
+
+    def _new_runs(self) -> list[_Run]:
+        ahead = max(1, _AHEAD // len(self.backups))
+        return [_Run(self._archive, backup, self.at, ahead) for backup in self.backups]
+
+    async def _find_again(self) -> bool:
+        """After a failed read: turn to the merged backups that have replaced some. Returns whether there are any."""
+        backups = await self._archive.backups()
+        last = next((backup for backup in backups if backup.stands_for(self.backups[-1].id)), None)
+        if last is None or not last.has(self.at):
+            return False
+        found = chain(backups, last)
+        if [backup.folder for backup in found] == [backup.folder for backup in self.backups]:
+            return False
+        self.backups = found
+        self._runs = self._new_runs()
+        return True
 
     @classmethod
     async def find(cls, archive: Archive, at: Timestamp | None, within_us: int = 0) -> State:
@@ -84,20 +101,36 @@ class State:
 
     async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
         """(key, value) of the rows in these spans, which are in order and apart; only keys after `behind`."""
-        async with aclosing(_merged(self._runs, _left(spans, behind))) as parts:
-            async for part in parts:
-                yield [(key, value) for key, value in part.items() if value is not None]
+        while True:
+            try:
+                async with aclosing(_merged(self._runs, _left(spans, behind))) as parts:
+                    async for part in parts:
+                        behind = next(reversed(part))
+                        yield [(key, value) for key, value in part.items() if value is not None]
+            except StorageError:
+                if not await self._find_again():
+                    raise
+            else:
+                return
 
     async def blocks(
         self, spans: Sequence[Bounds], behind: bytes, page_bytes: int
     ) -> AsyncGenerator[tuple[Blocks, bytes], None]:
         """The same rows as pages of about that size, each with its last key. They may have rows outside the spans."""
-        wanted = [await run.wanted(_left(spans, behind)) for run in self._runs]
-        sources = [run.packed(blocks) for run, blocks in zip(self._runs, wanted, strict=True)]
-        outlook = Outlook([block for _, block in wanted[0]])
-        async with aclosing(pages_of(sources, self._archive.run, behind, page_bytes)) as pages:
-            async for page, high in pages:
-                yield Blocks(self.at, page, outlook.after(high)), high
+        while True:
+            try:
+                wanted = [await run.wanted(_left(spans, behind)) for run in self._runs]
+                sources = [run.packed(blocks) for run, blocks in zip(self._runs, wanted, strict=True)]
+                outlook = Outlook([block for _, block in wanted[0]])
+                async with aclosing(pages_of(sources, self._archive.run, behind, page_bytes)) as pages:
+                    async for page, high in pages:
+                        behind = high
+                        yield Blocks(self.at, page, outlook.after(high)), high
+            except StorageError:
+                if not await self._find_again():
+                    raise
+            else:
+                return
 
 
 async def changes_since(
@@ -119,7 +152,10 @@ async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerat
     fronts = [_Front(run.read(spans)) for run in runs]
     try:
         while True:
-            await asyncio.gather(*(front.fill() for front in fronts))
+            # All must have ended before a reader is closed.
+            for failure in await asyncio.gather(*(front.fill() for front in fronts), return_exceptions=True):
+                if failure is not None:
+                    raise failure
             known = [front.last for front in fronts if front.last]
             if not known:
                 return

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.backup import creation, recovery
+from shardforge.backup import creation, levels, recovery
 from shardforge.backup.archive import Archive, chain, moments
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
@@ -197,7 +197,7 @@ def test_any_moment_comes_back_where_every_change_was_kept(tmp_path: Path) -> No
 
 
 def test_full_backups_and_long_chains_leave_no_moment_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(creation, "CHAIN_MAX", 3)
+    monkeypatch.setattr(levels, "CHAIN_MAX", 3)
 
     async def scenario(node: Node, archive: Archive) -> None:
         assert node.instance is not None

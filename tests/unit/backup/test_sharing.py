@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from shardforge.backup import creation, upkeep
+from shardforge.backup import creation, levels, upkeep
 from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.cluster import Held, backups_in, newest_protection
 from shardforge.backup.local import LocalCluster
@@ -178,7 +178,7 @@ async def test_a_backup_whose_base_is_removed_meanwhile_fails_and_costs_no_momen
 @pytest.mark.usefixtures("machines")
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 30))])
 async def test_no_mix_of_commands_costs_a_moment(tmp_path, monkeypatch, seed) -> None:
-    monkeypatch.setattr(creation, "CHAIN_MAX", 3)
+    monkeypatch.setattr(levels, "CHAIN_MAX", 3)
     chance = random.Random(seed)
     async with running_node() as node:
         site = Site(node, tmp_path / "place")

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from math import inf
 from typing import Final, NamedTuple, Protocol
 
-from shardforge.backup import creation, upkeep
+from shardforge.backup import creation, merging, upkeep
 from shardforge.backup.archive import HEADER, Archive, Backup, moments, timeline_of
 from shardforge.backup.cluster import Cluster
 from shardforge.backup.ownership import ForeignPlaceError
@@ -48,7 +48,7 @@ class Listener(Protocol):
         ...
 
     def not_pruned(self, error: DatabaseError) -> None:
-        """Pruning has failed, which costs no backup."""
+        """Pruning or merging has failed, which costs no backup."""
         ...
 
 
@@ -89,6 +89,7 @@ class Series:
         self._failures = 0
         self._pruning: asyncio.Task[None] | None = None
         self._pruned_at = -inf
+        self._merging: asyncio.Task[None] | None = None
         self._wishes: list[_Wish] = []
         self._changed = Signal()
 
@@ -141,9 +142,10 @@ class Series:
                     self._listener.made(backup, self._spans)
                     _answer(wishes, backup)
                     self._begin_pruning(backup)
+                    self._begin_merging()
         finally:
             _answer(self._wishes, ConsensusError("the backup was interrupted", hint="Try again in a moment."))
-            await cancel_all([self._pruning])
+            await cancel_all([self._pruning, self._merging])
 
     def _waiting(self) -> list[_Wish]:
         return [wish for wish in self._wishes if not wish.answer.done()]
@@ -212,10 +214,10 @@ class Series:
         self._listener.failed(error, None)
         _answer(self._wishes, error)
 
-    # ---- pruning ---------------------------------------------------------------------------------
+    # ---- pruning and merging ---------------------------------------------------------------------
 
     def _begin_pruning(self, newest: Backup) -> None:
-        """Prune beside the next backups, which a long merge must not hold up."""
+        """Prune beside the next backups, which must not wait for it."""
         if self._pruning is not None and self._pruning.done():
             self._pruning.result()  # a mistake of ours
             self._pruning = None
@@ -235,6 +237,20 @@ class Series:
         if self._spans == known:  # else a backup has ended meanwhile, which the listing may lack
             self._spans = spans
         self._listener.pruned(removed, self._spans)
+
+    def _begin_merging(self) -> None:
+        """Merge beside the next backups. A merge that is under way also takes those."""
+        if self._merging is not None and self._merging.done():
+            self._merging.result()  # a mistake of ours
+            self._merging = None
+        if self._archive is not None and self._merging is None:
+            self._merging = asyncio.create_task(self._merge(self._archive))
+
+    async def _merge(self, archive: Archive) -> None:
+        try:
+            await merging.merge(archive)
+        except DatabaseError as error:
+            self._listener.not_pruned(error)
 
 
 def spans_of(backups: Sequence[Backup]) -> Spans:

@@ -21,7 +21,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import moment_of
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.true_time import Step, TrueTime
@@ -59,6 +59,8 @@ class MemoryPlace:
 
     async def part(self, name: str, start: int, length: int) -> bytes:
         """Return `length` bytes of an object from `start` on."""
+        if name not in self._objects:
+            raise StorageError(f"could not read {name}: it is not there")
         return self._objects[name][start : start + length]
 
     async def names(self, prefix: str = "") -> dict[str, int]:

@@ -1,0 +1,246 @@
+"""Merges runs of small backups at the place into backups that keep every moment. The cluster is not asked.
+
+    the parts' blocks, side by side  ->  new files  ->  manifest  ->  `GRACE_SECONDS`  ->  the parts are removed
+
+A merged backup has a folder that no other attempt uses, and is seen when its manifest is. Until then nothing has
+changed for anybody, so a merge may be cut off anywhere, and several processes may merge at once. A reader that still
+misses a part after the grace period goes on in the merged backup (`state`). `levels` says what is merged.
+Memory holds a block of each part, and the file that is written.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_right
+from collections.abc import AsyncGenerator, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Final
+
+import msgspec
+
+from shardforge import __version__
+from shardforge.backup.archive import FORMAT, MERGED_FOLDER, Archive, Backup, File, Survey, superseded, timeline_of
+from shardforge.backup.blocks import FILE_BYTES, FileWriter, Pairs, damaged
+from shardforge.backup.cluster import PAGE_BYTES
+from shardforge.backup.levels import Merge, next_merge
+from shardforge.errors import StorageError
+from shardforge.ids import Timestamp
+
+GRACE_SECONDS: Final = 300
+"""Parts stay until the newest backup is this much later than their merge, so that few readers have to look again."""
+_STEP_PAIRS: Final = 256
+"""One sort takes this many pairs of each part at most, as it holds the interpreter."""
+
+_key: Final = itemgetter(0)
+
+log = logging.getLogger("shardforge.backup")
+
+
+async def merge(archive: Archive) -> list[Backup]:
+    """Make all merges that are due, and remove the parts of earlier ones. Returns the new backups.
+
+    Nothing is merged without the right to delete, as the place would only grow by it. Raises StorageError.
+    """
+    return await _merge_after(archive, Timestamp(0))
+
+
+async def _merge_after(archive: Archive, after: Timestamp) -> list[Backup]:
+    made: list[Backup] = []
+    while True:
+        survey = await archive.survey()
+        due = next_merge([backup for backup in survey.usable if backup.after >= after], archive.unmergeable)
+        try:
+            await _remove_parts(archive, survey)
+            if due is None:
+                return made
+            await archive.place.delete([f"{due.parts[-1].id}/started"])  # a finished backup does not need it
+        except StorageError as error:
+            if error.sqlstate != "42501":
+                raise
+            log.debug("backups are not merged: %s", error.message)
+            return made
+        if (merged := await _merge_parts(archive, due)) is not None:
+            made.append(merged)
+
+
+async def _remove_parts(archive: Archive, survey: Survey) -> None:
+    """Remove what merges have superseded long enough ago, and what interrupted attempts at them have left."""
+    ripe = [
+        backup
+        for backup in (*survey.usable, *survey.superseded)
+        if backup.level and backup.merged_at + GRACE_SECONDS * 1_000_000 <= survey.usable[-1].until
+    ]
+    left = [
+        name
+        for name in survey.names
+        if (match := MERGED_FOLDER.match(name))
+        and f"{match[0]}/manifest" not in survey.names
+        and any(backup.level >= int(match[2]) and backup.stands_for(match[1]) for backup in ripe)
+    ]
+    if left:
+        await archive.place.delete(left)
+    await remove_superseded(archive, survey, ripe)
+
+
+async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backup]) -> None:
+    """Remove the backups that some merged ones supersede.
+
+    The manifest goes last. So an interrupted removal is found again, and never looks like an unfinished backup.
+    """
+    for backup in sorted(superseded(survey.superseded, by), key=lambda one: (-one.until, one.level)):
+        files = [f"{backup.id}/{file.name}" for file in backup.files] + [f"{backup.folder}/started"]
+        await archive.place.delete([name for name in files if name in survey.names])
+        await archive.place.delete([f"{backup.folder}/manifest"])
+
+
+async def _merge_parts(archive: Archive, due: Merge) -> Backup | None:
+    """Return the merged backup; None if a part cannot be read, or if another process has merged or removed one."""
+    first, last = due.parts[0], due.parts[-1]
+    subfolder = f"merged-{due.level:02}-{archive.token()[:16]}-{last.id}"
+    files: list[File] = []
+    try:
+        await _write_files(archive, due.parts, subfolder, files)
+    except StorageError:
+        await archive.discard([f"{last.id}/{file.name}" for file in files])
+        if _are_usable(due.parts, await archive.backups()) and archive.unmergeable.isdisjoint(_folders(due.parts)):
+            raise
+        return None
+    backups = await archive.backups()
+    if not _are_usable(due.parts, backups):
+        await archive.discard([f"{last.id}/{file.name}" for file in files])
+        return None
+    merged = Backup(
+        FORMAT,
+        last.id,
+        first.after,
+        first.since,
+        last.until,
+        first.base,
+        tuple(files),
+        __version__,
+        round(sum(part.seconds for part in due.parts), 3),
+        timeline_of(due.parts).segments,
+        last.cluster,
+        due.level,
+        subfolder,
+        backups[-1].until,
+    )
+    await archive.write(f"{merged.folder}/manifest", merged)
+    if _are_usable(due.parts, await archive.backups()):  # else the same merge would be made without end
+        raise StorageError(f"the place does not show backup {merged.folder}, which was just written")
+    return merged
+
+
+def _folders(backups: Sequence[Backup]) -> set[str]:
+    return {backup.folder for backup in backups}
+
+
+def _are_usable(parts: Sequence[Backup], usable: Sequence[Backup]) -> bool:
+    return _folders(parts) <= _folders(usable)
+
+
+async def _write_files(archive: Archive, parts: Sequence[Backup], subfolder: str, files: list[File]) -> None:
+    """Store all versions of the parts, and add each stored file to `files`."""
+    last = parts[-1]
+
+    def new_writer() -> FileWriter:
+        return FileWriter(archive.codec, f"{last.id}/{subfolder}/{len(files) + 1:06}.sfb")
+
+    async def store(writer: FileWriter, cursor: bytes) -> None:
+        data = await archive.run(partial(writer.finish, cursor))
+        await archive.place.put(writer.where, data)
+        files.append(File(writer.where.partition("/")[2], len(data), writer.count))
+
+    writer, sorter = new_writer(), _Sorter(len(parts))
+    readers = [_versions(archive, part) for part in parts]
+    try:
+        while not sorter.is_done:
+            for number in sorter.hungry():
+                sorter.feed(number, await anext(readers[number], None))
+            await archive.run(partial(sorter.sort_into, writer))
+            if writer.size >= FILE_BYTES and not sorter.is_done:
+                await store(writer, sorter.last)
+                writer = new_writer()
+                await _merge_after(archive, last.until)  # new backups do not pile up behind a long merge
+    finally:
+        for reader in readers:
+            await reader.aclose()
+    await store(writer, b"")
+
+
+async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs, None]:
+    """Yield the blocks of a part. One that is damaged, archived or incomplete is noted as unmergeable."""
+    try:
+        for file in backup.files:
+            name, count = f"{backup.id}/{file.name}", 0
+            for block in (await archive.index(name, file.size)).blocks:
+                count += block.count
+                yield await archive.pairs(name, block)
+            if count != file.count:
+                raise damaged(name)
+    except StorageError as error:
+        names = await archive.place.names(backup.id)
+        is_whole = all(names.get(f"{backup.id}/{file.name}") == file.size for file in backup.files)
+        if error.sqlstate in ("XX001", "42501") or not is_whole:
+            archive.unmergeable.add(backup.folder)
+            log.warning("backup %s is not merged: %s", backup.id, error.message)
+        raise
+
+
+class _Sorter:
+    """Brings the versions of several backups into one order, and cuts them into blocks."""
+
+    def __init__(self, count: int) -> None:
+        self._blocks: dict[int, Pairs] = {number: [] for number in range(count)}
+        """The block at hand of each backup that is not at its end."""
+        self._taken = [0] * count
+        self._sorted: Pairs = []
+        self._size = 0
+        self.last = b""
+        """The key of the last version that was written."""
+
+    @property
+    def is_done(self) -> bool:
+        """Whether all backups are at their ends."""
+        return not self._blocks
+
+    def hungry(self) -> list[int]:
+        """The backups whose next block is needed."""
+        return [number for number, block in self._blocks.items() if self._taken[number] == len(block)]
+
+    def feed(self, number: int, block: Pairs | None) -> None:
+        """Take the next block of a backup; None: it has no more."""
+        if block is None:
+            del self._blocks[number]
+        else:
+            self._blocks[number], self._taken[number] = block, 0
+
+    def sort_into(self, writer: FileWriter) -> None:
+        """Write versions until another block is needed or the file is full."""
+        while self._blocks and not self.hungry() and writer.size < FILE_BYTES:
+            for key, value in self._step():
+                if key != self.last:  # two parts overlap if they were made at once
+                    self._sorted.append((key, value))
+                    self._size += len(key) + len(value)
+                    self.last = key
+                    if self._size >= PAGE_BYTES:
+                        self._write(writer)
+        if self._sorted and (self.is_done or writer.size >= FILE_BYTES):
+            self._write(writer)
+
+    def _step(self) -> Pairs:
+        """The next versions. No backup has one before their last that is not at hand."""
+        ends = {number: min(self._taken[number] + _STEP_PAIRS, len(block)) for number, block in self._blocks.items()}
+        high = min(block[ends[number] - 1][0] for number, block in self._blocks.items())
+        found: Pairs = []
+        for number, block in self._blocks.items():
+            start = self._taken[number]
+            self._taken[number] = end = bisect_right(block, high, start, ends[number], key=_key)
+            found += block[start:end]
+        found.sort(key=_key)
+        return found
+
+    def _write(self, writer: FileWriter) -> None:
+        pairs, self._sorted, self._size = self._sorted, [], 0
+        writer.add(msgspec.msgpack.encode(pairs), pairs[0][0], pairs[-1][0], len(pairs), is_compressed=False)
