@@ -37,7 +37,7 @@ from bench.report import Report
 from bench.servers import Running, beside_postgres, postgres_folder, start_shardforge
 from shardforge.backup.archive import Archive
 from shardforge.backup.place import StoredPlace
-from shardforge.client import AsyncClient, connect
+from shardforge.client import connect, connect_async
 from shardforge.client.backups import RemoteCluster
 
 ROW_BYTES = 1800
@@ -270,7 +270,7 @@ def spell_with_backups(node: Running, clients: int, seconds: int, every: int) ->
 
 
 async def _release(host: str, folder: str) -> None:
-    async with AsyncClient(host) as client:
+    async with connect_async(host) as client:
         await RemoteCluster(client.call).release((await Archive.open(StoredPlace(folder))).header.place)
 
 
@@ -295,7 +295,7 @@ def at_intervals(clients: int, every: int, rounds: int) -> None:
     report.figures("transactions", counts)
     report.figures("node and workers: CPU us each", [one * 1e6 for one in nodes])
     report.note("the command: CPU us for each transaction", round(command * 1e6, 1))
-    report.note("writers keep, if all shares one core", round(nodes[0] / (nodes[1] + command), 3))
+    report.note("writers keep, if the command shares their core", round(nodes[0] / (nodes[1] + command), 3))
     report.save()
 
 

@@ -208,7 +208,7 @@ class _Printer:
             typer.echo(f"backup {backup} is removed")
 
     def not_pruned(self, error: DatabaseError) -> None:
-        typer.echo(f"shardforge: the backups are not pruned: {error}", err=True)
+        typer.echo(f"shardforge: the backups are not pruned or merged: {error}", err=True)
 
 
 @app.command()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 from bisect import bisect_left
 from collections import Counter
@@ -14,7 +15,7 @@ import msgspec
 import pytest
 
 from shardforge.backup import creation, levels, merging, upkeep
-from shardforge.backup.archive import FORMAT, Archive, Backup, Header, chain, id_of, moments
+from shardforge.backup.archive import FORMAT, HEADER, Archive, Backup, Header, chain, id_of, moments
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import Held, Page
 from shardforge.backup.place import Place, StoredPlace
@@ -328,4 +329,4 @@ async def test_an_encrypted_folder_is_merged_and_pruned_without_a_trace(tmp_path
     assert await rows_in(await State.find(again, made[2].until)) == history.rows_at(made[2].until)
     full = await history.back_up(archive, full=True)
     assert await upkeep.prune(archive, full.time_us) == [merged.id, made[0].id]
-    assert [path.name for path in tmp_path.iterdir() if path.is_dir()] == [full.id]
+    assert sorted(os.listdir(tmp_path)) == [full.id, "cluster-000001", HEADER]

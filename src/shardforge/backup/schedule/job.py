@@ -274,9 +274,9 @@ class ScheduledBackups:
     def not_pruned(self, error: DatabaseError) -> None:
         """Note the error, unless it would hide why the backups fail."""
         if error.sqlstate != self._known().sqlstate:
-            log.warning("the backups are not pruned: %s", error.message)
+            log.warning("the backups are not pruned or merged: %s", error.message)
         if not self._known().failing_us:
-            self._note(self._with_error(error, "the backups are not pruned: "))
+            self._note(self._with_error(error, "the backups are not pruned or merged: "))
 
     def _with_error(self, error: DatabaseError, prefix: str) -> Record:
         text = f"{prefix}{error.message}. {error.hint}" if error.hint else f"{prefix}{error.message}"
