@@ -44,12 +44,16 @@ def next_merge(backups: Sequence[Backup], without: Collection[str] = ()) -> Merg
 
 
 def _runs(backups: Sequence[Backup]) -> list[list[Backup]]:
-    """Where two backups continue the same one, the later one goes on with the run."""
+    """Where two backups continue the same one, the later one goes on with the run.
+
+    A run ends with a backup that another run continues, as release 0.4.0 finds a base only by its id.
+    """
+    ends = {backup.base for backup in backups if backup.since > backup.after}
     by_id = {backup.id: backup for backup in backups}
     runs = []
     while by_id:
         run = [by_id.popitem()[1]]
-        while (base := by_id.get(run[-1].base)) is not None and _follows(run[-1], base):
+        while (base := by_id.get(run[-1].base)) is not None and base.id not in ends and _follows(run[-1], base):
             run.append(by_id.pop(base.id))
         runs.append(run[::-1])
     return runs

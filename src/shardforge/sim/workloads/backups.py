@@ -2,7 +2,7 @@
 
 Every transfer between accounts appends its number to a list, adds a row to a trail and deletes the row that is `TRAIL`
 older. So a restored database tells how far it is, whether its sums hold, and whether deletions are in it. One client
-makes backups, another restores them beside the living database; both are interrupted now and then, and go on.
+makes and merges backups, another restores them beside the living database; both are interrupted now and then.
 A restore to a time must have the transfers that were answered by that true time.
 """
 
@@ -18,6 +18,7 @@ from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import moment_of
@@ -194,6 +195,7 @@ class BackedUp:
         keep = KEEP_SECONDS if every_change else 0.0
         full = client.random.random() < 0.1
         await create(AskedCluster(client), self._archive, full=full, keep_seconds=keep)
+        await merge(self._archive)
 
     async def _restore(self, client: Client) -> None:
         if self._restoring is None:
