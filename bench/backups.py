@@ -46,6 +46,7 @@ REST_SECONDS = 2.0
 REST_SHARE = 0.04
 """A server is at rest when it takes less than this part of a core for `REST_SECONDS`."""
 WAITS_MAX = 600
+WARMING_SECONDS = 10
 PROGRESS = re.compile(r"progress: ([0-9.]+) s, ([0-9.]+) tps")
 PROCESSED = re.compile(r"actually processed: (\d+)")
 
@@ -229,44 +230,41 @@ class Spell(NamedTuple):
 
     transactions: int
     node_seconds: float
-    command_seconds: float
+    command_seconds: float = 0.0
 
 
-def spell(node: Running, clients: int, seconds: int, command: Running | None = None) -> Spell:
-    """Let pgbench write for some seconds, perhaps beside a command that makes backups."""
-    before = node.cpu_seconds(), command.cpu_seconds() if command else 0.0
+def spell(node: Running, clients: int, seconds: int) -> Spell:
+    """Let pgbench write for some seconds."""
+    before = node.cpu_seconds()
     told = pgbench(node, "-n", "-c", str(clients), "-j", "1", "-T", str(seconds), "-M", "prepared")
     [count] = PROCESSED.findall(told)
-    return Spell(int(count), node.cpu_seconds() - before[0], command.cpu_seconds() - before[1] if command else 0.0)
+    return Spell(int(count), node.cpu_seconds() - before)
 
 
-def spell_with_backups(node: Running, clients: int, seconds: int, every: int) -> Spell:
+def spell_with_backups(node: Running, clients: int, every: int, rounds: int) -> Spell:
     """A spell beside `backup run`, after its first, full backup. Afterwards the cluster keeps no versions for it."""
+    host = f"127.0.0.1:{node.port}"
     with tempfile.TemporaryDirectory(prefix="backup-bench-") as name:
-        host = f"127.0.0.1:{node.port}"
-        words = [
-            sys.executable,
-            "-u",
-            "-m",
-            "shardforge",
-            "backup",
-            "run",
-            name,
-            "--every",
-            f"{every}s",
-            "--host",
-            host,
-        ]
-        with subprocess.Popen(words, stdout=subprocess.PIPE) as process:
+        words = ["-m", "shardforge", "backup", "run", name, "--every", f"{every}s", "--host", host]
+        with subprocess.Popen([sys.executable, "-u", *words], stdout=subprocess.PIPE) as process:
             try:
-                assert process.stdout is not None, "it is a pipe"
-                if not process.stdout.readline():
-                    sys.exit("backup run has failed")
-                found = spell(node, clients, seconds, Running("backup run", 0, process, Path(name)))
+                command = Running("backup run", 0, process, Path(name))
+                _await_backups(process, 1)
+                node_before, command_before = node.cpu_seconds(), command.cpu_seconds()
+                count = spell(node, clients, rounds * every).transactions
+                _await_backups(process, rounds)
+                found = Spell(count, node.cpu_seconds() - node_before, command.cpu_seconds() - command_before)
             finally:
                 process.terminate()
         asyncio.run(_release(host, name))
     return found
+
+
+def _await_backups(process: subprocess.Popen[bytes], count: int) -> None:
+    assert process.stdout is not None, "it is a pipe"
+    for _ in range(count):
+        if not process.stdout.readline():
+            sys.exit("backup run has failed")
 
 
 async def _release(host: str, folder: str) -> None:
@@ -279,23 +277,19 @@ def at_intervals(clients: int, every: int, rounds: int) -> None:
     node = start_shardforge()
     try:
         loaded(node, 1)
-        spell(node, clients, every)  # plans and caches become warm
-        seconds = rounds * every + 1
-        alone = [spell(node, clients, seconds // 2)]
-        beside = [spell_with_backups(node, clients, seconds, every)]
-        alone.append(spell(node, clients, seconds // 2))
+        spell(node, clients, WARMING_SECONDS)
+        before = spell(node, clients, max(1, rounds * every // 2))
+        beside = spell_with_backups(node, clients, every, rounds)
+        after = spell(node, clients, max(1, rounds * every // 2))
     finally:
         node.stop()
-    report = Report("backups-at-intervals", ["alone", f"a backup every {every} s"])
-    counts = [sum(one.transactions for one in spells) for spells in (alone, beside)]
-    nodes = [
-        sum(one.node_seconds for one in spells) / count for spells, count in zip((alone, beside), counts, strict=True)
-    ]
-    command = beside[0].command_seconds / counts[1]
-    report.figures("transactions", counts)
-    report.figures("node and workers: CPU us each", [one * 1e6 for one in nodes])
+    alone = (before.node_seconds + after.node_seconds) / (before.transactions + after.transactions)
+    with_backups, command = beside.node_seconds / beside.transactions, beside.command_seconds / beside.transactions
+    report = Report("backups-at-intervals", ["alone", "with backups"])
+    report.figures("node and workers: CPU us each", [alone * 1e6, with_backups * 1e6])
+    report.note("transactions in one backup", beside.transactions // rounds)
     report.note("the command: CPU us for each transaction", round(command * 1e6, 1))
-    report.note("writers keep, if the command shares their core", round(nodes[0] / (nodes[1] + command), 3))
+    report.note("writers keep, if the command shares their core", round(alone / (with_backups + command), 3))
     report.save()
 
 

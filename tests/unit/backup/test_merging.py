@@ -315,7 +315,7 @@ async def test_a_backup_whose_base_was_merged_away_continues_the_merged_one() ->
 @pytest.mark.usefixtures("small")
 async def test_the_previous_release_finds_the_base_of_a_backup_that_has_shortened_its_chain() -> None:
     history, archive = History(), opened(Counted())
-    made = [await history.back_up(archive) for _ in range(2 * levels.CHAIN_MAX + 9)]
+    made = [await history.back_up(archive) for _ in range(3 * levels.CHAIN_MAX + 2)]
     assert any(backup.since > backup.after > made[0].until for backup in made)
     await merge_and_remove(history, archive)
     previous = State(archive, await chain_of_release_0_4(archive, history.now), history.now)
