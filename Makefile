@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak standby-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test kubernetes-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak standby-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -84,6 +84,11 @@ compiled-queue: $(READY) $(FAST)/.ready
 
 upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release are upgraded one by one, under load
 	$(RUNS)/bin/python -m pytest -q tests/e2e/operations/test_rolling_upgrade.py
+
+KUBERNETES_PROGRAMS ?= build/kubernetes/bin
+kubernetes-test: $(READY) $(RUNS)/.ready  ## the Helm chart on a real control plane, under writers; needs Linux, and says how to get etcd, Kubernetes and Helm; about 6 minutes
+	rm -rf build/kubernetes-test
+	PATH="$(abspath $(KUBERNETES_PROGRAMS)):$$PATH" $(RUNS)/bin/python -u -m tests.e2e.kubernetes build/kubernetes-test
 
 check: lint types layers
 

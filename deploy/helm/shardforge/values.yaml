@@ -1,13 +1,19 @@
+# docs/kubernetes.md explains these values.
+
 # No image is published. Build one from deploy/Dockerfile, and push it to your registry.
 image: shardforge:0.5.0
+imagePullPolicy: ""
+# Such as [{name: registry}].
+imagePullSecrets: []
 
-# To shrink the cluster, first run `shardforge cluster leave` for the pods with the highest numbers.
+# Pods that are added join the cluster. Pods that are taken away hand their replicas over and leave it.
 replicas: 3
 
 # A Secret with the keys password and cluster-key. The default is the name of the release.
 secret: ""
 
-# A Secret with the files of `shardforge cert node '*.RELEASE-nodes.NAMESPACE.svc' --name RELEASE`. Empty: no TLS.
+# A Secret of cert-manager for '*.RELEASE-nodes.NAMESPACE.svc', or one with the files of `shardforge cert node`.
+# Empty: no TLS.
 certsSecret: ""
 
 storage:
@@ -26,5 +32,59 @@ resources:
   limits:
     memory: 2Gi
 
-# Further variables, such as SHARDFORGE_SQL_MAX_CONNECTIONS: "200".
+# Further variables, such as SHARDFORGE_SQL_MAX_CONNECTIONS: 200.
 env: {}
+
+backup:
+  # Such as s3://bucket/shop. Empty: no backups, unless ALTER SYSTEM sets a destination.
+  destination: ""
+  # Such as 10s and 7d. Empty: the node's defaults.
+  every: ""
+  keep: ""
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  credentialsSecret: ""
+  # A Secret whose entry `key` is the file of `shardforge backup key`. Empty: backups are not encrypted.
+  keySecret: ""
+
+# A deleted pod serves on for at most so long, while another pod is down or while it hands its replicas over.
+stopWaitSeconds: 86400
+# Empty: stopWaitSeconds, the node's cluster.unready_sec and cluster.drain_sec, and a minute.
+terminationGracePeriodSeconds: null
+
+zones:
+  # Whether pods are spread over zones: preferred, required or none.
+  spread: preferred
+  # Whether each node is told its zone, so that a shard's replicas lie in different zones.
+  # Pods must have the label topology.kubernetes.io/zone, which Kubernetes gives them from 1.35 on.
+  locality: false
+
+# No two pods share a machine, unless this has a podAntiAffinity of its own.
+affinity: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+
+# Empty: what the restricted Pod Security Standard asks for. A value replaces the whole context.
+podSecurityContext: {}
+securityContext: {}
+
+extraVolumes: []
+extraVolumeMounts: []
+
+serviceAccount:
+  # An account that exists. Empty: the chart makes one. It is allowed to read the release's StatefulSet.
+  name: ""
+  # For the account that the chart makes, such as a role in the cloud that may write backups.
+  annotations: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: ""
+  labels: {}

@@ -72,7 +72,7 @@ def test_a_new_release_uses_the_cores_and_an_upgrade_keeps_its_processes(
 ) -> None:
     """`variables` are those of the installed pods. A value stands in for the API server, which would tell them."""
     chart = Path(shutil.copytree(DEPLOY / "helm" / "shardforge", tmp_path / "chart"))
-    template = chart / "templates" / "statefulset.yaml"
+    template = chart / "templates" / "_helpers.tpl"
     if variables is not None:
         container = {"env": [{"name": name, "value": value} for name, value in variables.items()]}
         with (chart / "values.yaml").open("a") as file:
@@ -80,6 +80,49 @@ def test_a_new_release_uses_the_cores_and_an_upgrade_keeps_its_processes(
         template.write_text(template.read_text().replace(LOOKUP, ".Values.installed"))
     rendered = check("helm", "template", chart, "--set", values)
     assert re.findall(rf'name: {PROCESSES}\s+value: "(.*)"', rendered) == [expected]
+
+
+def rendered_with(values: dict[str, object], folder: Path) -> str:
+    (folder / "values.json").write_text(json.dumps(values))  # numbers of a file are floats, unlike those of --set
+    return check("helm", "template", "db", "helm/shardforge", "--values", folder / "values.json")
+
+
+def test_the_values_of_the_chart_reach_the_pods(tmp_path: Path) -> None:
+    values: dict[str, object] = {
+        "env": {"MANY": 1_000_000, "SHARE": 0.25, "OFF": False, "SHARDFORGE_CLUSTER_DRAIN_SEC": 300},
+        "stopWaitSeconds": 1_000_000,
+        "tolerations": [{"operator": "Exists"}],
+        "affinity": {"nodeAffinity": {}},
+        "zones": {"spread": "required"},
+        "backup": {"destination": "s3://bucket/shop", "credentialsSecret": "store", "keySecret": "key"},
+        "serviceMonitor": {"enabled": True},
+    }
+    rendered = rendered_with(values, tmp_path)
+    variables = dict(re.findall(r'name: (\w+)\s+value: "(.*)"', rendered))
+    assert {"MANY": "1000000", "SHARE": "0.25", "OFF": "false"}.items() <= variables.items()
+    assert variables["SHARDFORGE_BACKUP_DESTINATION"] == "s3://bucket/shop"
+    for line in [
+        "terminationGracePeriodSeconds: 1000363",
+        'tolerations: [{"operator":"Exists"}]',
+        "nodeAffinity:",
+        "podAntiAffinity:",
+        "whenUnsatisfiable: DoNotSchedule",
+        'secretRef: {name: "store"}',
+        "kind: ServiceMonitor",
+    ]:
+        assert line in rendered
+
+
+def test_an_older_image_gets_nothing_that_its_nodes_lack(tmp_path: Path) -> None:
+    new = ["/safez", "preStop:", "SHARDFORGE_CLUSTER_REJOIN", "SHARDFORGE_MONITORING_LOG_MAX_SIZE"]
+    for image, expected in (("registry:5000/shardforge:0.4.0", []), ("registry:5000/shardforge:0.10.0", new)):
+        rendered = rendered_with({"image": image}, tmp_path)
+        assert [word for word in new if word in rendered] == expected
+
+
+def test_the_schema_of_the_chart_refuses_a_misspelled_value(tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match="destnation"):
+        rendered_with({"backup": {"destnation": "s3://bucket/shop"}}, tmp_path)
 
 
 BEHIND, REMAINING = "shardforge_slot_behind_seconds", "shardforge_slot_remaining_seconds"

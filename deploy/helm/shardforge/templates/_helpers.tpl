@@ -1,3 +1,9 @@
+{{/*
+`helm upgrade --reuse-values` brings the values of the installed chart, without the defaults of this one.
+So the templates bear the absence of every value that the chart of 0.4.0 lacks.
+*/}}
+
+{{/* These are the StatefulSet's selector, which cannot be changed. */}}
 {{- define "shardforge.labels" -}}
 app.kubernetes.io/name: shardforge
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -29,4 +35,57 @@ An upgrade keeps them, because more processes have less memory each. A StatefulS
 {{- end -}}
 {{- end -}}
 {{ .values.processes | default (get (.values.env | default dict) "SHARDFORGE_CLUSTER_PROCESSES") | default $kept }}
+{{- end }}
+
+{{- define "shardforge.account" -}}
+{{ (.Values.serviceAccount).name | default (printf "%s-nodes" .Release.Name) }}
+{{- end }}
+
+{{/* Not empty if the image's tag names a release before 0.5.0. Its nodes have no /safez, hook or cluster.rejoin. */}}
+{{- define "shardforge.olderImage" -}}
+{{ regexFind ":v?0\\.[1-4]\\.[0-9]+[^/]*$" .Values.image }}
+{{- end }}
+
+{{- define "shardforge.stopWait" -}}
+{{ .Values.stopWaitSeconds | default 86400 | int }}
+{{- end }}
+
+{{/* The hook, the time in which the node is unready, its drain, and a minute for the rest. */}}
+{{- define "shardforge.gracePeriod" -}}
+{{- $env := .Values.env | default dict -}}
+{{- $hook := include "shardforge.olderImage" . | empty | ternary (include "shardforge.stopWait" .) 0 -}}
+{{- $needed := addf $hook ($env.SHARDFORGE_CLUSTER_UNREADY_SEC | default 3) ($env.SHARDFORGE_CLUSTER_DRAIN_SEC | default 0) 60 -}}
+{{ .Values.terminationGracePeriodSeconds | default (ceil $needed) | int }}
+{{- end }}
+
+{{/* The node's settings. They are variables and not flags, so that the hook and `kubectl exec` have them too. */}}
+{{- define "shardforge.variables" -}}
+{{- $all := dict -}}
+{{- if not (include "shardforge.olderImage" .) -}}
+{{- $_ := set $all "SHARDFORGE_CLUSTER_REJOIN" true -}}
+{{- $_ := set $all "SHARDFORGE_MONITORING_LOG_MAX_SIZE" "64MB" -}}
+{{- end -}}
+{{- range $key, $value := pick (.Values.backup | default dict) "destination" "every" "keep" -}}
+{{- if $value }}{{ $_ := set $all (printf "SHARDFORGE_BACKUP_%s" (upper $key)) $value }}{{ end -}}
+{{- end -}}
+{{- if (.Values.backup).keySecret }}{{ $_ := set $all "SHARDFORGE_BACKUP_KEY_FILE" "/etc/shardforge/backup/key" }}{{ end -}}
+{{- if (.Values.zones).locality }}{{ $_ := set $all "SHARDFORGE_CLUSTER_LOCALITY" "zone=$(POD_ZONE)" }}{{ end -}}
+{{- range $name, $value := .Values.env }}{{ $_ := set $all $name $value }}{{ end -}}
+
+{{- /* `env` does not override the following ones. */ -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name -}}
+{{- $_ := set $all "SHARDFORGE_CLUSTER_PROCESSES" (include "shardforge.processes" (dict "values" .Values "installed" $installed)) -}}
+{{- $_ := set $all "SHARDFORGE_CLUSTER_JOIN" (include "shardforge.join" .) -}}
+{{- $_ := set $all "SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS" (printf "$(POD_NAME).%s:5432" (include "shardforge.domain" .)) -}}
+{{- $_ := set $all "SHARDFORGE_SECURITY_PASSWORD_FILE" "/etc/shardforge/secret/password" -}}
+{{- $_ := set $all "SHARDFORGE_SECURITY_CLUSTER_KEY_FILE" "/etc/shardforge/secret/cluster-key" -}}
+{{- if .Values.certsSecret }}{{ $_ := set $all "SHARDFORGE_SECURITY_CERTS" "/etc/shardforge/certs" }}{{ end -}}
+
+{{- /* Helm reads numbers as floats, and would print a million as 1e+06. JSON prints all digits. */ -}}
+{{- range $name, $value := $all }}
+{{- if not (kindIs "invalid" $value) }}
+- name: {{ $name }}
+  value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -4,12 +4,16 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "shardforge.labels" . | nindent 4 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  type: {{ (.Values.service).type | default "ClusterIP" }}
   selector: {{- include "shardforge.labels" . | nindent 4 }}
   ports:
     - {name: sql, port: 5432, targetPort: sql}
 ---
-# Nodes find each other here, also before any of them is ready.
+# Nodes find each other here, also before any of them is ready, and while one waits to stop.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,3 +1,4 @@
+{{- $older := include "shardforge.olderImage" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,53 +7,81 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}
-  # No pod is ready before a majority runs.
+  # No pod is ready before a majority runs. With this policy an update deletes a pod even while another one is down,
+  # and the preStop hook holds it back.
   podManagementPolicy: Parallel
-  # A node is ready before its replicas have caught up.
+  # Clients get this time to find a pod again. It also protects pods of an older chart, which have no hook.
   minReadySeconds: 15
   selector:
     matchLabels: {{- include "shardforge.labels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "shardforge.labels" . | nindent 8 }}
+      labels: {{- merge (include "shardforge.labels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       # A Service named shardforge would bring variables SHARDFORGE_..., which a node refuses as unknown keys.
       enableServiceLinks: false
-      automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      serviceAccountName: {{ include "shardforge.account" . | quote }}
+      # The hook reads the StatefulSet.
+      automountServiceAccountToken: {{ not $older }}
+      terminationGracePeriodSeconds: {{ include "shardforge.gracePeriod" . }}
+      {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
+      {{- if $value }}
+      {{ $key }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
       securityContext:
+        {{- with .Values.podSecurityContext }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         runAsNonRoot: true
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+        {{- end }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {{- include "shardforge.labels" . | nindent 18 }}
+        {{- end }}
+      {{- $spread := (.Values.zones).spread | default "preferred" }}
+      {{- if ne $spread "none" }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq $spread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {{- include "shardforge.labels" . | nindent 14 }}
+      {{- end }}
       containers:
         - name: shardforge
           image: {{ .Values.image | quote }}
-          args:
-            - start
-            - --join={{ include "shardforge.join" . }}
-            - --advertise=$(POD_NAME).{{ include "shardforge.domain" . }}:5432
-            - --password-file=/etc/shardforge/secret/password
-            - --cluster-key-file=/etc/shardforge/secret/cluster-key
-            {{- if .Values.certsSecret }}
-            - --certs=/etc/shardforge/certs
-            {{- end }}
+          {{- with .Values.imagePullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
+          args: [start]
+          {{- with (.Values.backup).credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ . | quote }}}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-            - name: SHARDFORGE_CLUSTER_PROCESSES
-              value: {{ include "shardforge.processes" (dict "values" .Values "installed" $installed) | quote }}
-            {{- range $name, $value := omit (.Values.env | default dict) "SHARDFORGE_CLUSTER_PROCESSES" }}
-            - name: {{ $name }}
-              value: {{ $value | quote }}
+            {{- if (.Values.zones).locality }}
+            - name: POD_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
             {{- end }}
+            {{- include "shardforge.variables" . | trim | nindent 12 }}
           ports:
             - {name: sql, containerPort: 5432}
             - {name: http, containerPort: 8432}
@@ -61,8 +90,9 @@ spec:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
             failureThreshold: 1800
+          # A pod is ready once its replicas vote and have caught up. Only then may the budget let another one go.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: {{ if $older }}/readyz{{ else }}/safez{{ end }}, port: http}
             periodSeconds: 1
             failureThreshold: 2
           livenessProbe:
@@ -70,15 +100,38 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          {{- if not $older }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - python3
+                  - -c
+                  - | {{- .Files.Get "files/pre_stop.py" | trim | nindent 20 }}
+                  - {{ .Release.Namespace | quote }}
+                  - {{ .Release.Name | quote }}
+                  - {{ include "shardforge.stopWait" . | quote }}
+          {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
+            {{- with .Values.securityContext }}
+            {{- toYaml . | nindent 12 }}
+            {{- else }}
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
+            {{- end }}
+          # Secrets are mounted whole, because Kubernetes does not renew a file under a subPath.
           volumeMounts:
             - {name: data, mountPath: /var/lib/shardforge}
             - {name: secret, mountPath: /etc/shardforge/secret, readOnly: true}
             {{- if .Values.certsSecret }}
             - {name: certs, mountPath: /etc/shardforge/certs, readOnly: true}
+            {{- end }}
+            {{- if (.Values.backup).keySecret }}
+            - {name: backup-key, mountPath: /etc/shardforge/backup, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - name: secret
@@ -87,6 +140,14 @@ spec:
         - name: certs
           secret: {secretName: {{ .Values.certsSecret | quote }}}
         {{- end }}
+        {{- with (.Values.backup).keySecret }}
+        - name: backup-key
+          secret: {secretName: {{ . | quote }}}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  # Kubernetes refuses every change of these templates.
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,37 @@
+{{- if not (.Values.serviceAccount).name }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{- include "shardforge.labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- /* Pods of the chart of 0.4.0 have the account `default`, and could get their pull secrets only from it. */}}
+{{- with (lookup "v1" "ServiceAccount" .Release.Namespace "default").imagePullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- end }}
+---
+# A pod that is deleted asks how many pods are to stay, and so learns whether its node has to leave the cluster.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{- include "shardforge.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ .Release.Name | quote }}]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{- include "shardforge.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }}-nodes}
+subjects:
+  - kind: ServiceAccount
+    name: {{ include "shardforge.account" . | quote }}
+    namespace: {{ .Release.Namespace | quote }}

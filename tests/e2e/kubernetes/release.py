@@ -1,0 +1,173 @@
+"""A release of the chart as its operator sees it, and writers that reach it through its Service."""
+
+from __future__ import annotations
+
+import base64
+import json
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+import psycopg
+
+from shardforge.cli.cluster import ask_status
+from shardforge.cli.remote import Remote
+from shardforge.config import SecurityConfig
+from shardforge.errors import DatabaseError
+from tests.e2e.client import Connection
+from tests.e2e.commands import command
+from tests.e2e.kubernetes.control_plane import ControlPlane, Object, RefusedError
+from tests.e2e.kubernetes.kubelet import Kubelet
+from tests.e2e.load import Writer
+from tests.paths import ROOT
+
+CHART = ROOT / "deploy" / "helm" / "shardforge"
+NAME = "db"
+STEP_SECONDS_MAX = 600.0
+WRITERS = 2
+PACE_SECONDS = 0.1
+"""Between two inserts of a writer. Five nodes and a control plane share the machine with them."""
+
+
+class Release:
+    """It begins with the Secrets and the claim that values may name. `stem` names the files of the certificate."""
+
+    def __init__(self, plane: ControlPlane, kubelet: Kubelet, folder: Path, stem: str) -> None:
+        self.plane, self.kubelet, self._folder, self._stem = plane, kubelet, folder, stem
+        self._service = f"{NAME}.{kubelet.namespace}.svc"
+        self._password = secrets.token_hex(8)
+        self._authority = folder / "certs"
+        self.backup_key = folder / "backup.key"
+        for words in (["cert", "ca", "--dir", self._authority], ["backup", "key", self.backup_key]):
+            command(*words).check_returncode()
+        made = {
+            NAME: {"password": self._password.encode(), "cluster-key": secrets.token_hex(32).encode()},
+            "tls": self._issue(),
+            "backup-key": {"key": self.backup_key.read_bytes()},
+            "store": {"AWS_ACCESS_KEY_ID": b"unused", "AWS_SECRET_ACCESS_KEY": b"unused"},
+        }
+        for name, files in made.items():
+            plane.ask("POST", f"{self.kubelet.path}/secrets", {"metadata": {"name": name}, "data": _encoded(files)})
+        claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+        plane.ask(
+            "POST", f"{self.kubelet.path}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": claim}
+        )
+        self.replicas = 3
+        self.dsn = (
+            f"host={self._service} user=shardforge dbname=shardforge password={self._password} connect_timeout=2"
+            f" sslmode=verify-full sslrootcert={self._authority / 'ca.crt'}"
+        )
+
+    def _issue(self) -> dict[str, bytes]:
+        names = [f"*.{NAME}-nodes.{self.kubelet.namespace}.svc", "--name", self._service]
+        command("cert", "node", *names, "--dir", self._authority).check_returncode()
+        (certificate,) = self._authority.glob("*/node.crt")
+        key, authority = certificate.with_name("node.key"), self._authority / "ca.crt"
+        self._security = SecurityConfig(tls_certificate=str(certificate), tls_key=str(key), tls_ca=str(authority))
+        files = {f"{self._stem}.crt": certificate, f"{self._stem}.key": key, "ca.crt": authority}
+        return {name: file.read_bytes() for name, file in files.items()}
+
+    def renew_certificate(self) -> str:
+        """Put a new certificate into the Secret, as cert-manager would, and return it."""
+        files = self._issue()
+        self.plane.ask("PATCH", f"{self.kubelet.path}/secrets/tls", {"data": _encoded(files)})
+        return files[f"{self._stem}.crt"].decode()
+
+    def apply(self, chart: Path = CHART, **changes: Any) -> None:
+        """Install the release, or upgrade it with these values changed."""
+        self.replicas = changes.get("replicas", self.replicas)
+        file = self._folder / "values.json"
+        file.write_text(json.dumps(changes))
+        self.helm("upgrade", "--install", "--reuse-values", NAME, chart, "--values", file)
+
+    def helm(self, *arguments: object) -> None:
+        """Run Helm in the release's namespace."""
+        self.plane.helm(*arguments, "--namespace", self.kubelet.namespace)
+
+    def evict(self, pod: str) -> bool:
+        """Ask as `kubectl drain` does. False if the disruption budget refuses."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        try:
+            self.plane.ask("POST", f"{self.kubelet.path}/pods/{pod}/eviction", eviction)
+        except RefusedError as error:
+            if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+                raise
+            return False
+        return True
+
+    def status(self) -> Object:
+        """The cluster's status. It is empty while no node tells it."""
+        try:
+            return ask_status(Remote(f"{self._service}:5432", node=self._security))
+        except DatabaseError:
+            return {}
+
+    def wait(self, what: str, holds: Callable[[], object]) -> None:
+        """Return once something holds."""
+        deadline = time.monotonic() + STEP_SECONDS_MAX
+        while not holds():
+            assert self.kubelet.failure is None, self.kubelet.failure
+            assert time.monotonic() < deadline, f"this does not come about: {what}"
+            time.sleep(0.5)
+
+    def settle(self) -> None:
+        """Wait until the wanted pods are new and ready, and their nodes and no others make a whole cluster."""
+        wanted = self.replicas
+
+        def is_rolled_out() -> bool:
+            found = self.plane.ask("GET", f"/apis/apps/v1/namespaces/{self.kubelet.namespace}/statefulsets/{NAME}")
+            status, pods = found["status"], self.plane.items(f"{self.kubelet.path}/pods")
+            counts = {len(pods), status.get("updatedReplicas"), status.get("readyReplicas")}
+            seen = status.get("observedGeneration") == found["metadata"]["generation"]
+            return seen and counts == {wanted} and not any("deletionTimestamp" in pod["metadata"] for pod in pods)
+
+        def is_whole() -> bool:
+            status = self.status()
+            alive = [node["alive"] for node in status.get("nodes", [])]
+            return alive == [True] * wanted and not status["under_replicated_shards"]
+
+        self.wait(f"{wanted} pods are new and ready", is_rolled_out)
+        self.wait(f"the cluster has {wanted} nodes and all replicas", is_whole)
+
+
+def _encoded(files: dict[str, bytes]) -> dict[str, str]:
+    return {name: base64.b64encode(content).decode() for name, content in files.items()}
+
+
+class PacedWriter(Writer):
+    """A writer that leaves the cores to the nodes."""
+
+    def step(self, connection: Connection) -> None:
+        """Rest, and insert the next number."""
+        self.stop.wait(PACE_SECONDS)
+        super().step(connection)
+
+
+@contextmanager
+def writing(release: Release) -> Iterator[list[PacedWriter]]:
+    """Writers into one table. At the end, it must hold what they were told."""
+    with psycopg.connect(release.dsn, autocommit=True, connect_timeout=30) as connection:
+        connection.execute("CREATE TABLE kept (writer int, value int, PRIMARY KEY (writer, value))")
+    stop = threading.Event()
+    writers = [PacedWriter(number, release.dsn, stop) for number in range(WRITERS)]
+    threads = [threading.Thread(target=writer.run, daemon=True) for writer in writers]
+    for thread in threads:
+        thread.start()
+    try:
+        release.wait("all writers write", lambda: all(writer.last for writer in writers))
+        yield writers
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join(30)
+    with psycopg.connect(release.dsn, connect_timeout=30) as connection:
+        rows = connection.execute("SELECT writer, value FROM kept").fetchall()
+    for writer in writers:
+        found = {value for number, value in rows if number == writer.number}
+        assert not writer.wrong, writer.wrong[:3]
+        assert found - writer.unknown == set(writer.acknowledged), "a commit was lost or made up"
