@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -19,9 +19,12 @@ from shardforge.backup.archive import FORMAT, HEADER, Archive, Backup, Header, c
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import Held, Page
 from shardforge.backup.place import Place, StoredPlace
+from shardforge.backup.schedule.rules import Terms
+from shardforge.backup.schedule.series import Series
 from shardforge.backup.state import State
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.sim.workloads.backups import MemoryPlace
 from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.storage import mvcc
@@ -339,4 +342,31 @@ async def test_an_encrypted_folder_is_merged_and_pruned_without_a_trace(tmp_path
     assert await rows_in(await State.find(again, made[2].until)) == history.rows_at(made[2].until)
     full = await history.back_up(archive, full=True)
     assert await upkeep.prune(archive, full.time_us) == [merged.id, made[0].id]
-    assert sorted(os.listdir(tmp_path)) == [full.id, "cluster-000001", HEADER]
+    assert await asyncio.to_thread(lambda: {path.name for path in tmp_path.iterdir()}) == {
+        full.id,
+        "cluster-000001",
+        HEADER,
+    }
+
+
+@pytest.mark.usefixtures("small")
+async def test_a_series_merges_its_backups() -> None:
+    history, place, merged = History(), Counted(), asyncio.Event()
+    archive, listener = await Archive.open(place, create=True), Mock()
+
+    async def notice(name: str) -> None:
+        if name.endswith("/manifest") and "merged" in name:
+            merged.set()
+
+    place.before = notice
+    series = Series(history, lambda: asyncio.sleep(0, archive), Terms(3600, 0, 0), listener, lambda: history.now)
+    running = asyncio.create_task(series.run(0))
+    try:
+        for _ in range(4):
+            history.write()
+            await series.now(take_over=False)
+        await asyncio.wait_for(merged.wait(), 60)
+    finally:
+        await cancel_all([running])
+    assert any(backup.level for backup in await archive.backups())
+    listener.not_pruned.assert_not_called()
