@@ -143,6 +143,16 @@ async def changes_since(
             await yield_now()
 
 
+async def values_since(archive: Archive, backup: Backup, after: Timestamp, at: Timestamp, span: Bounds) -> list[bytes]:
+    """Every value that one backup shows as written in a small span after a timestamp, and up to a later one."""
+    values: list[bytes] = []
+    for name, block in await _Run(archive, backup, at, 1).wanted([span]):
+        pairs = await archive.pairs(name, block)
+        first, end = (bisect_left(pairs, (edge,)) for edge in mvcc.history_span(*span))
+        values += [value for key, value in mvcc.all_pairs(pairs[first:end], after, at) if mvcc.is_row(key)]
+    return values
+
+
 def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
     return [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
 

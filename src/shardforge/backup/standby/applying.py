@@ -24,14 +24,14 @@ from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import SPANS, put_aside, tables_in, without_unfinished, write_definitions
 from shardforge.backup.standby.record import Record, check_empty, end_record, locked_record, read_record, write_record
 from shardforge.backup.standby.steps import Step, limit_of
-from shardforge.backup.state import State, Versions, changes_since
+from shardforge.backup.state import State, Versions, changes_since, values_since
 from shardforge.encoding.keys import BUCKETS, commit_key_prefix, meta_key, prefix_end
 from shardforge.errors import QueryError, TransactionError
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Sequence
+from shardforge.sql.catalog.descriptors import Sequence, Table
 from shardforge.sql.catalog.sharing.publisher import outcome_of
 from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.catalog.store import CatalogStore
@@ -71,7 +71,7 @@ class Applier:
         if not step.is_whole:
             definitions = await _gathered(changes_since(archive, step.backup, record.applied, step.at, SPANS))
             rows = changes_since(archive, step.backup, record.applied, step.at, _ROWS)
-            await self._commit_step(record, step, rows, definitions)
+            await self._commit_step(record, step, rows, definitions, await _passed(archive, record, step, definitions))
             return
         state = await State.find(archive, step.at)
         definitions = await _gathered(_as_versions(state, SPANS))
@@ -84,7 +84,7 @@ class Applier:
         else:
             await self._land(state, plan, keys, record)
             rows = _as_versions(state, [(prefix, prefix_end(prefix)) for prefix in _COMMIT_KEYS])
-        await self._commit_step(record, step, rows, definitions)
+        await self._commit_step(record, step, rows, definitions, [])
 
     # ---- the first backup ------------------------------------------------------------------------
 
@@ -97,9 +97,9 @@ class Applier:
                 return record
             if not record.landing:
                 await self._check_unused()
+                await put_aside(transaction, definitions)
             position = _MIXED if record.landing else b""
             record = replace(record, cluster=step.backup.cluster, landing=step.at, position=position)
-            await put_aside(transaction, definitions)
             write_record(transaction, record)
             return record
 
@@ -136,7 +136,9 @@ class Applier:
 
     # ---- transactions ----------------------------------------------------------------------------
 
-    async def _commit_step(self, before: Record, step: Step, rows: Parts, definitions: Versions) -> None:
+    async def _commit_step(
+        self, before: Record, step: Step, rows: Parts, definitions: Versions, passed: list[Table]
+    ) -> None:
         def still(record: Record | None) -> Record:
             if record is None or (record.applied, record.landing) != (before.applied, before.landing):
                 raise _overtaken()
@@ -152,7 +154,7 @@ class Applier:
                 async for part in parts:
                     transaction.put_all(list(part.items()))
                     await transaction.stream()
-            changes = await write_definitions(self._catalog, transaction, definitions, is_whole=step.is_whole)
+            changes = await write_definitions(self._catalog, transaction, definitions, passed, is_whole=step.is_whole)
             await lock_changed(self._instance, owner, changes)
             record = still(await locked_record(transaction))
             cluster = record.cluster or step.backup.cluster
@@ -170,7 +172,7 @@ class Applier:
                 raise _overtaken()
             await self._catalog.catch_up()
             rows = await without_unfinished(self._catalog) | await _further(self._catalog, positions)
-            changes = await write_definitions(self._catalog, transaction, rows, is_whole=False)
+            changes = await write_definitions(self._catalog, transaction, rows, [], is_whole=False)
             await lock_changed(self._instance, owner, changes)
             if await locked_record(transaction) != before:
                 raise _overtaken()
@@ -212,6 +214,15 @@ def _overtaken() -> TransactionError:
 def _unchanged(definitions: Versions) -> Plan:
     """The plan of a restore in which every table keeps its numbers."""
     return Plan((), tuple((table, table) for table in tables_in(definitions)), {})
+
+
+async def _passed(archive: Archive, record: Record, step: Step, definitions: Versions) -> list[Table]:
+    """The tables of markers that have come and gone within a step. A merged backup may have their rows."""
+    start = codec.DROPPED_PREFIX
+    if not any(key.startswith(start) and row is None for key, row in definitions.items()):
+        return []
+    markers = await values_since(archive, step.backup, record.applied, step.at, (start, prefix_end(start)))
+    return await run_preemptible(lambda: [codec.decode_dropped(marker).table for marker in each(markers)])
 
 
 async def _gathered(parts: Parts) -> Versions:

@@ -77,9 +77,13 @@ def _with_public_indexes(rows: list[tuple[bytes, bytes]]) -> Versions:
 
 
 async def write_definitions(
-    catalog: CatalogStore, transaction: Transaction, rows: Versions, *, is_whole: bool
+    catalog: CatalogStore, transaction: Transaction, rows: Versions, passed: list[Table], *, is_whole: bool
 ) -> list[Change]:
-    """Write what changed rows of `SPANS` mean here, and return the changes to publish. `is_whole`: these are all."""
+    """Write what changed rows of `SPANS` mean here, and return the changes to publish.
+
+    `passed`: tables that may have rows here, although no row names them before or afterwards.
+    `is_whole`: the rows are all that there are.
+    """
     if not rows:
         return []
     coordinator = catalog.coordinator
@@ -92,7 +96,7 @@ async def write_definitions(
     keys = [key for key in rows if key.startswith(codec.CATALOG_PREFIX)]
     transaction.begin_statement()
     stored = dict(zip(keys, await transaction.get_many(keys), strict=True))
-    translation = _Translation(catalog, aside)
+    translation = _Translation(catalog, aside, passed)
     await run_preemptible(translation.take, rows, stored)
     writes = translation.writes
     for dropped in await run_preemptible(translation.lost):
@@ -111,7 +115,7 @@ async def write_definitions(
 class _Translation:
     """Turns changed rows of the first cluster into this one's writes and changes. Its methods yield."""
 
-    def __init__(self, catalog: CatalogStore, aside: Mapping[bytes, bytes]) -> None:
+    def __init__(self, catalog: CatalogStore, aside: Mapping[bytes, bytes], passed: list[Table]) -> None:
         self.writes: Versions = {}
         self.removed: list[Change] = []
         self.made: list[Change] = []
@@ -121,6 +125,7 @@ class _Translation:
         self._before = aside
         self._aside: Versions = dict(aside)
         self._names: Versions = {}
+        self._passed = passed
         self._replaced: list[Table] = []
         """The tables as rows have named them that change now."""
 
@@ -131,6 +136,7 @@ class _Translation:
         described = {key: codec.decode_row(row) for key in each(stored) if (row := rows[key]) is not None}
         private = _private_oids([found for _, found in described.values()], self._aside)
         filled = {storage_number(table) for table in self._replaced}
+        self._replaced += self._passed
         for key, row in each(rows.items()):
             if key in stored:
                 database, found = described.get(key, (0, None))

@@ -33,6 +33,7 @@ LOOK_SECONDS: Final = 1.0
 FORGET: Final = Method("standby.forget", NOTHING, NOTHING, since=ClusterVersion.V0_5)
 """Has a process give up the numbers that it reserved before its cluster was a standby."""
 _DAMAGED: Final = "XX001"
+_UNREADABLE: Final = "08P01"
 _PASSING: Final = (ConsensusError, NetworkError, TransactionError)
 """The errors of a lost leader or lock. The next attempt goes on, so nobody is told of them."""
 
@@ -86,9 +87,9 @@ class Follower:
         began_ns = self._instance.clock.monotonic_ns()
         try:
             return await self._follow(record)
-        except _PASSING:
-            raise
         except DatabaseError as error:
+            if isinstance(error, _PASSING) and error.sqlstate != _UNREADABLE:
+                raise
             self._opened = None  # the key file or the place may be mended, or replaced
             await self._fail(record, error, began_ns)
             return False
@@ -122,7 +123,7 @@ class Follower:
 
     async def _fail(self, record: Record, error: DatabaseError, began_ns: int) -> None:
         """Tell of an error. A promotion goes on without backups that cannot be read."""
-        if record.promoting and (isinstance(error, SourceError) or error.sqlstate == _DAMAGED):
+        if record.promoting and (isinstance(error, SourceError) or error.sqlstate in (_DAMAGED, _UNREADABLE)):
             if self._failing_ns is None:  # one failure may mean that the backup was merged while it was read
                 self._failing_ns = began_ns
             elif self._instance.clock.monotonic_ns() - self._failing_ns >= SILENCE_SECONDS * 1e9:

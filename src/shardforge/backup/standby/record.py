@@ -105,7 +105,8 @@ async def begin_following(instance: Instance, place: str, key_file: str = "", de
             raise QueryError("this standby is being promoted", "55000")
         elif record.place != place and (record.applied or record.landing):
             raise QueryError("this cluster is the standby of another place", "55000")
-        record = replace(record or Record(place), place=place, key_file=key_file, delay_seconds=delay_seconds)
+        known = record if record is not None and record.place == place else Record(place)
+        record = replace(known, key_file=key_file, delay_seconds=delay_seconds)
         write_record(transaction, record)
         return record
 

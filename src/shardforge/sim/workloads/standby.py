@@ -225,7 +225,7 @@ class Standby:
         await session.execute("INSERT INTO extra VALUES (0)")
         await session.execute("CREATE TABLE IF NOT EXISTS later AS SELECT 1 AS a")
         await self._read(session)  # a repeated oid or row number would have replaced something
-        return self.wrong + wrong + await _leftovers(instance)
+        return self.wrong + wrong + await leftovers(instance)
 
     async def _wrong_moment(self, last: records.Record) -> list[str]:
         backups = await self._first.archive.backups()
@@ -234,7 +234,7 @@ class Standby:
         return [] if last.applied == best else [f"the standby was promoted at {last.applied}, not at {best}"]
 
 
-async def _leftovers(instance: Instance) -> list[str]:
+async def leftovers(instance: Instance) -> list[str]:
     """Wait for the purge. Afterwards every stored row must be of a table."""
     coordinator, catalog = instance.store.coordinator, instance.catalog
     while any(await stored_rows(coordinator, codec.DROPPED_PREFIX)):  # noqa: ASYNC110 - the controller tells nobody
