@@ -56,7 +56,7 @@ class World:
         self.time = TrueTime()
         self.weather = Weather()
         self.places: dict[str, Callable[[], Awaitable[Archive]]] = {}
-        """Opens the backups that a standby may follow, by the name of their place."""
+        """Opens the backups that a cluster makes or follows, by the name of their place."""
         self.networks: dict[str, SimNetwork] = {}
         """The running processes, by their addresses. A copy has its original's id, and shares the faults of that id."""
         self.apart: set[frozenset[str]] = set()

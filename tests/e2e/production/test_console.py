@@ -63,6 +63,7 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
         for number in range(20):
             other.execute(f"SELECT id FROM \"{MARKUP}\" WHERE tag = 't{number}'")
         command("backup", "create", cluster.folder / "backup", "--host", first.advertised).check_returncode()
+        client.execute(f"ALTER SYSTEM SET backup.destination = '{cluster.folder / 'backup'}'")
         client.execute("ALTER ROLE shardforge PASSWORD 'right'")
         client.execute("ALTER SYSTEM SET security.authentication = 'scram-sha-256'")
 
@@ -78,6 +79,7 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
         expect(page.locator("#version")).to_have_text(f"Cluster version {NEWEST.label}")
         expect(page.locator("#nodes .facts").first).to_contain_text(f"release {__version__}")
         expect(page.locator("#backups")).to_contain_text("Last backup")
+        expect(page.locator("#backups")).to_contain_text("Can be restored")
 
         third = page.locator(".node", has_text="Node 3")
         cluster.nodes[3].kill()

@@ -126,7 +126,14 @@ def test_the_schema_of_the_chart_refuses_a_misspelled_value(tmp_path: Path) -> N
 
 
 BEHIND, REMAINING = "shardforge_slot_behind_seconds", "shardforge_slot_remaining_seconds"
+AGE, INTERVAL = "shardforge_backup_age_seconds", "shardforge_backup_interval_seconds"
 SCENES = [
+    ({"shardforge_backup_failing": "0+0x37 1 1 1", "shardforge_backup_missing": "0+0x40"}, {"BackupFails"}),
+    ({"shardforge_backup_failing": "0+0x39 1", AGE: "590+0x40", INTERVAL: "600+0x40"}, set()),
+    ({AGE: "0+60x40", INTERVAL: "10+0x40"}, {"BackupLate"}),
+    ({AGE: "80000+60x40"}, set()),
+    ({AGE: "95000+60x40"}, {"BackupLate"}),
+    ({"shardforge_backup_missing": "1+0x40"}, {"NoBackup"}),
     ({'up{instance="a"}': "1+0x40", 'up{instance="b"}': "0+0x40"}, {"NodeDown"}),
     ({'up{instance="a"}': "0+0x40", 'up{instance="b"}': "0+0x40"}, {"NodeDown", "AllNodesDown"}),
     ({'up{instance="a"}': "1 1 stale"}, {"AllNodesDown"}),

@@ -73,10 +73,11 @@ class Series:
         scheduled: bool = False,
     ) -> None:
         """`scheduled`: it runs in the controller, so whatever an earlier controller has begun is given up."""
-        self.terms = terms
         self.is_advancing = False
         """Whether an attempt is under way, and the place answers."""
         self._is_resting = False
+        self._terms = terms
+        self._is_due = False
         self._cluster = cluster
         self._open_archive = open_archive
         self._listener = listener
@@ -94,10 +95,11 @@ class Series:
         self._changed = Signal()
 
     def change(self, terms: Terms) -> None:
-        """Follow other terms from now on."""
-        if terms != self.terms:
-            self.terms = terms
+        """Follow other terms from now on. A new interval begins with a backup, which has changes kept for so long."""
+        if terms.every != self._terms.every:
+            self._is_due = True
             self._changed.send()
+        self._terms = terms
 
     def rest(self, *, is_resting: bool) -> None:
         """Make only the backups that somebody asks for, or go on at intervals."""
@@ -126,16 +128,16 @@ class Series:
                 if self._is_resting and not self._waiting():
                     await self._changed.wait()
                     continue
-                left = since + pause_after(self.terms, self._failures, is_lasting=is_lasting) - self._now()
-                if left > 0 and not self._waiting() and await self._changed.wait(left):
+                left = since + pause_after(self._terms, self._failures, is_lasting=is_lasting) - self._now()
+                if left > 0 and not (self._is_due or self._waiting()) and await self._changed.wait(left):
                     continue
-                wishes, since = self._waiting(), self._now()
+                wishes, since, self._is_due = self._waiting(), self._now(), False
                 try:
                     backup = await self._watched(take_over=any(wish.take_over for wish in wishes))
                 except DatabaseError as error:
                     self._failures += 1
                     since, is_lasting = self._now(), isinstance(error, ForeignPlaceError)
-                    self._listener.failed(error, pause_after(self.terms, self._failures, is_lasting=is_lasting))
+                    self._listener.failed(error, pause_after(self._terms, self._failures, is_lasting=is_lasting))
                     _answer(wishes, error)
                 else:
                     self._failures = 0
@@ -167,7 +169,7 @@ class Series:
     async def _attempt(self, *, take_over: bool) -> Backup:
         archive = await self._opened()
         backup = await creation.create(
-            self._cluster, archive, take_over=take_over, keep_seconds=self.terms.held, scheduled=self._scheduled
+            self._cluster, archive, take_over=take_over, keep_seconds=self._terms.held, scheduled=self._scheduled
         )
         if self._spans and self._spans[-1][1] == Timeline(backup.timeline).time_of(backup.since):
             self._spans = (*self._spans[:-1], (self._spans[-1][0], backup.time_us))
@@ -223,7 +225,7 @@ class Series:
             self._pruning = None
         if self._archive is not None and self._pruning is None and self._now() - self._pruned_at >= PRUNE_SECONDS:
             self._pruned_at = self._now()
-            since = pruned_before(self.terms, newest.time_us, self._wall_us())
+            since = pruned_before(self._terms, newest.time_us, self._wall_us())
             self._pruning = asyncio.create_task(self._prune(self._archive, since))
 
     async def _prune(self, archive: Archive, since: int) -> None:

@@ -122,14 +122,15 @@ def _is_full_disk(error: BaseException) -> bool:
     return isinstance(error, DatabaseError) and error.sqlstate == "53100"
 
 
-async def _here(call: Callable[[], T]) -> T:
+async def on_this_thread(call: Callable[[], T]) -> T:
+    """The `Run` of a simulated archive."""
     return call()
 
 
 def memory_archive() -> Archive:
     """An archive without backups."""
     tokens = count()
-    return Archive(MemoryPlace(), Header(FORMAT, "place"), Codec(), _here, lambda: str(next(tokens)))
+    return Archive(MemoryPlace(), Header(FORMAT, "place"), Codec(), on_this_thread, lambda: str(next(tokens)))
 
 
 class BackedUp:

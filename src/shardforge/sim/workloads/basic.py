@@ -31,6 +31,7 @@ from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
 from shardforge.sim.workloads.queue import Queue
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
+from shardforge.sim.workloads.scheduled import Scheduled
 from shardforge.sim.workloads.seats import Seats
 from shardforge.sim.workloads.standby import Standby
 from shardforge.sim.workloads.tickets import Tickets
@@ -468,7 +469,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "definitions": Definitions,
 }
 """The workloads that suit a cluster of any version and kind."""
-ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {**WORKLOADS, "standby": Standby}
-"""The workloads by the names that --workload takes. A standby needs the newest version, and synchronous commits."""
-UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber", "standby")
+ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {**WORKLOADS, "standby": Standby, "scheduled": Scheduled}
+"""The workloads by the names that --workload takes. Two need the newest version, and synchronous commits."""
+UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber", "standby", "scheduled")
 """The workloads whose clients do more than execute statements, and so need the session itself."""

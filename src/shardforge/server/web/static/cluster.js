@@ -5,6 +5,7 @@ import { $, bytes, counted, duration, element, setText, showRows } from "./page.
 const CAUGHT_UP_ENTRIES = 500;
 const NUMBERED_SHARDS_MAX = 60;
 const CHANGES_SHOWN = 8;
+const SPANS_SHOWN = 3;
 
 export function showHealth(health, sentence) {
   $("#health").className = health;
@@ -21,6 +22,7 @@ export function showOverview(status) {
   $("#nodes .cards").classList.toggle("many", status.shards.length > NUMBERED_SHARDS_MAX);
   showRows($("#nodes .cards"), status.nodes, (node) => node.id, newCard, (card, node) => showNode(card, node, status));
   showChanges(status);
+  showSchedule(status.backups);
   const users = Object.entries(status.memory.users).map(([user, size]) => `${user} ${bytes(size)}`);
   setText($("#memory"), `This process has ${bytes(status.memory.limit)} of memory. Held or reserved: ${users.join(" · ")}`);
   const events = status.events.map((event, place) => ({ ...event, place })).reverse();
@@ -112,9 +114,25 @@ function showChanges(status) {
   showRows($("#nodes .changes"), changes, (change) => change, (change) => element("li", "", change), () => {});
 }
 
+function showSchedule(backups) {
+  const time = (iso) => new Date(iso).toLocaleString();
+  const lines = [];
+  if (backups?.state === "on" || backups?.state === "failing") {
+    const error = backups.last_error;
+    const to = backups.destination ? ` to ${backups.destination}` : "";
+    lines.push(["", `Every ${duration(backups.every_seconds)}${to}`]);
+    if (backups.failing_since) lines.push(["bad", `Failing since ${time(backups.failing_since)}`]);
+    for (const span of backups.moments.slice(-SPANS_SHOWN)) {
+      lines.push(["quiet", `Can be restored: ${time(span.from)}${span.from === span.to ? "" : ` to ${time(span.to)}`}`]);
+    }
+    if (error) lines.push([backups.failing_since ? "bad" : "quiet", `Last error, ${time(error.at)}: ${error.message ?? error.sqlstate}`]);
+  }
+  showRows($("#backups .schedule"), lines, (line) => line.join(), ([kind, text]) => element("p", kind, text), () => {});
+}
+
 export function showBackups(places) {
   const ago = (us) => `${duration(Math.max(1, (Date.now() * 1000 - us) / 1e6))} ago`;
-  setText($("#backups .note"), places.length ? "" : "This cluster knows of no backup. shardforge backup create makes one.");
+  setText($("#backups .note"), places.length ? "" : "This cluster knows of no backup. ALTER SYSTEM SET backup.destination has it make them.");
   showRows(
     $("#backups .rows"),
     places,

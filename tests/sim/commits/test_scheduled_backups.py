@@ -1,0 +1,274 @@
+"""The controller's backups outlast the loss of nodes and of their place, and keep old versions only for a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from math import inf
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from shardforge.backup import creation
+from shardforge.backup.archive import Started
+from shardforge.backup.ownership import Claim
+from shardforge.backup.schedule import rules, series
+from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup_metrics
+from shardforge.backup.schedule.series import Series, spans_of
+from shardforge.backup.standby.record import Record, begin_following, end_record
+from shardforge.errors import QueryError
+from shardforge.sim.run import simulate
+from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
+from shardforge.txn.internal import transact
+from tests.sim.mutation import mutated
+from tests.sim.scenes import Cluster, run_scene, until
+from tests.slow import slow_after
+
+pytestmark = pytest.mark.interpreted
+
+
+@pytest.fixture(autouse=True)
+def _no_backup_is_old(monkeypatch: pytest.MonkeyPatch) -> None:
+    """By this machine's clock the simulated time is long ago, so others' backups would count as given up."""
+    monkeypatch.setattr(creation, "OTHERS_SECONDS", inf)
+
+
+class Stage:
+    """A cluster with a place."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.place = FlakyPlace(cluster.world.places, cluster.world.random)
+        self.archive = self.place.steady_archive()
+
+    async def run(self, *statements: str) -> None:
+        await (await self.cluster.session(self.cluster.controller)).run(*statements)
+
+    async def schedule(self, every: str = "2s") -> None:
+        await self.run(f"ALTER SYSTEM SET backup.every = '{every}'")
+        await self.run(f"ALTER SYSTEM SET backup.destination = '{DESTINATION}'")
+
+    @property
+    def status(self) -> dict[str, Any]:
+        controller = self.cluster.controller
+        return (controller and self.cluster[controller].lifecycle.backup_status()) or {}
+
+    @property
+    def kept(self) -> list[str]:
+        rows = self.cluster[self.cluster.controller].store.protected_timestamps.rows_here()
+        return [name for name, row in rows.items() if row.versions]
+
+    async def next_backup(self, seconds: float = 10) -> None:
+        last = self.status.get("last_backup")
+        await until(lambda: self.status.get("last_backup") not in (None, last), seconds)
+
+    async def spans(self) -> int:
+        found = spans_of(await self.archive.backups())
+        assert len(self.status["moments"]) == len(found)
+        return len(found)
+
+
+def play(scene: Callable[[Stage], Awaitable[None]], nodes: int = 1) -> None:
+    run_scene(lambda cluster: scene(Stage(cluster)), nodes=nodes, shards=1)
+
+
+def metrics(s: Stage) -> dict[str, float]:
+    return {name: one.samples[()] for name, one in backup_metrics(s.status).items() if one.samples}
+
+
+async def the_controller_dies_amid_a_backup(s: Stage) -> None:
+    await s.schedule()
+    await s.next_backup()
+    s.place.refused = "manifest"
+    await until(lambda: s.status["state"] == "failing")
+    await asyncio.sleep(0.2)
+    before = s.status
+    await s.cluster.crash(1)
+    [name] = await s.archive.unfinished()
+    started = await s.archive.document(f"{name}/started", Started)
+    await s.archive.write(f"{name}/started", replace(started, host="elsewhere", process=4711, scheduled=True))
+    await until(lambda: s.status)
+    assert (s.status["moments"], s.status["last_error"]["sqlstate"]) == (before["moments"], "42501")
+    s.place.refused = ""
+    await s.next_backup()
+    await s.next_backup()
+    assert not await s.archive.unfinished()
+    assert (await s.spans(), s.status["state"]) == (1, "on")
+
+
+def test_the_next_controller_knows_the_state_and_finishes_the_backup() -> None:
+    play(the_controller_dies_amid_a_backup, nodes=3)
+
+
+@pytest.mark.slow
+def test_a_place_that_hangs_counts_as_failing_and_costs_no_moment() -> None:
+    async def scene(s: Stage) -> None:
+        assert metrics(s) == {"backup_failing": 0, "backup_missing": 1}
+        await s.schedule("10s")
+        await s.next_backup()
+        s.place.hung_until = inf
+        await until(lambda: s.status["state"] == "failing", 35)
+        assert metrics(s)["backup_failing"] == 1
+        assert metrics(s)["backup_age_seconds"] > 2 * metrics(s)["backup_interval_seconds"]
+        await asyncio.sleep(60)
+        s.place.hung_until = 0
+        await s.next_backup()
+        assert (await s.spans(), metrics(s)["backup_failing"], metrics(s)["backup_missing"]) == (1, 0, 0)
+        assert "has not answered" in s.status["last_error"]["message"]
+
+    play(scene)
+
+
+async def the_place_refuses_files_for_long(s: Stage) -> None:
+    await s.run("CREATE TABLE t (id int PRIMARY KEY)")
+    await s.schedule()
+    await s.next_backup()
+    s.place.refused = "manifest"  # each attempt renews the protection of the unfinished backup
+    rows = s.cluster[1].store.protected_timestamps.rows_here
+    oldest = rows()["place"].timestamp
+    await until(lambda: all(rows()[name].timestamp > oldest for name in s.kept), 30)
+    s.place.refused = ""
+    await s.next_backup()
+    await s.next_backup()
+    assert await s.spans() == 2
+
+
+def test_a_long_outage_releases_old_versions_and_leaves_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rules, "OUTAGE_SECONDS", 4.0)
+    play(the_place_refuses_files_for_long)
+
+
+@pytest.mark.slow
+def test_a_short_disk_ends_the_wait_for_a_place() -> None:
+    async def scene(s: Stage) -> None:
+        await s.schedule()
+        await s.next_backup()
+        s.place.hung_until = inf
+        await asyncio.sleep(rules.GRACE_SECONDS + 5)
+        assert s.kept
+        s.cluster[1].host.lacks_space = lambda: True
+        await until(lambda: not s.kept)
+        s.place.hung_until = 0
+        await s.next_backup()
+        await s.next_backup()
+        assert await s.spans() == 2
+
+    play(scene)
+
+
+def test_a_reset_releases_old_versions_while_the_place_hangs_and_the_place_stays_the_clusters() -> None:
+    async def scene(s: Stage) -> None:
+        await s.schedule("1s")
+        await s.next_backup()
+        s.place.hung_until = inf
+        await asyncio.sleep(1.5)
+        await s.run("ALTER SYSTEM RESET backup.destination")
+        await until(lambda: not s.kept, 5)
+        assert (s.status["state"], s.status["moments"]) == ("off", [])
+        s.place.hung_until = 0
+        await s.schedule()
+        await until(lambda: len(s.status["moments"]) == 2, 5)
+
+    play(scene)
+
+
+def test_a_foreign_place_is_a_lasting_error_until_it_is_taken_over() -> None:
+    async def scene(s: Stage) -> None:
+        node = s.cluster[1]
+        with pytest.raises(QueryError, match="is not set"):
+            await node.begin(back_up_now(node.instance))
+        await s.archive.write("cluster-000001", Claim("another"))
+        await s.schedule("1h")
+        with pytest.raises(QueryError, match="another cluster"):
+            await node.begin(back_up_now(node.instance))
+        assert (s.status["state"], s.status["last_error"]["sqlstate"], s.kept) == ("failing", "55000", [])
+        first = await node.begin(back_up_now(node.instance, take_over=True))
+        assert await node.begin(back_up_now(node.instance)) > first
+        assert (s.status["state"], await s.spans()) == ("on", 1)
+
+    play(scene)
+
+
+def test_a_standby_makes_backups_only_after_its_promotion() -> None:
+    async def scene(s: Stage) -> None:
+        node = s.cluster[1]
+        s.cluster.world.places["/first"] = s.place.archive
+        await node.begin(begin_following(node.instance, "/first"))
+        await s.schedule("1s")
+        await asyncio.sleep(2)
+        assert (s.status["state"], metrics(s), await s.archive.backups()) == ("standby", {}, [])
+        await node.begin(transact(node.store.coordinator, lambda one: end_record(one, Record("/first"))))
+        await s.next_backup(3)
+
+    play(scene)
+
+
+@pytest.mark.slow
+def test_old_moments_are_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(s: Stage) -> None:
+        await s.run("ALTER SYSTEM SET backup.keep = '8s'")
+        await s.schedule()
+        await s.next_backup()
+        await s.next_backup()
+        first = s.status["moments"][0]["from"]
+        await s.cluster[1].begin(back_up_now(s.cluster[1].instance, take_over=True))  # a second full one
+        await asyncio.sleep(7)
+        assert s.status["moments"][0]["from"] == first
+        await until(lambda: s.status["moments"][0]["from"] > first, 10)
+        assert await s.spans() == 1
+
+    monkeypatch.setattr(series, "PRUNE_SECONDS", 2.0)
+    play(scene)
+
+
+@pytest.mark.slow
+def test_a_longer_interval_costs_no_moment(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(s: Stage) -> None:
+        await s.schedule("1s")
+        await s.next_backup()
+        await s.schedule("20s")
+        await asyncio.sleep(2)
+        await s.next_backup(25)
+        assert await s.spans() == 1
+
+    monkeypatch.setattr(rules, "OUTAGE_SECONDS", 1.0)
+    play(scene)
+
+
+@pytest.mark.parametrize("seed", slow_after(0, range(1, 5)))
+def test_backups_go_on_under_all_faults(seed: int) -> None:
+    assert not simulate(seed, minutes=0.2, workload="scheduled").violations
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize(
+    ("function", "old", "new", "told"),
+    [
+        (Series._attempt, "keep_seconds=self._terms.held", "keep_seconds=0", "are missing"),
+        (
+            ScheduledBackups._follow_configuration,
+            "elif is_wanted:",
+            "elif is_wanted and not record.newest:",
+            "no backup",
+        ),
+    ],
+)
+def test_the_workload_notices_a_broken_schedule(function: Any, old: str, new: str, told: str) -> None:
+    with mutated(function, old, new):
+        reports = (simulate(seed, minutes=0.2, workload="scheduled") for seed in range(1, 5))
+        assert any(told in violation for report in reports for violation in report.violations)
+
+
+@pytest.mark.mutant
+def test_a_controller_that_waits_for_its_predecessor_is_noticed() -> None:
+    with mutated(creation._unfinished, " and not is_inherited", ""), pytest.raises(AssertionError):
+        play(the_controller_dies_amid_a_backup, nodes=3)
+
+
+@pytest.mark.mutant
+def test_a_schedule_that_never_gives_way_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rules, "OUTAGE_SECONDS", 4.0)
+    monkeypatch.setattr(rules, "must_give_way", lambda *_, **__: False)
+    with pytest.raises(TimeoutError):
+        play(the_place_refuses_files_for_long)
