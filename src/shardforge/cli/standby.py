@@ -74,9 +74,11 @@ def promote(
     to_us = (moment_in(to) - _EPOCH) // timedelta(microseconds=1) if to else 0
     if to and to_us <= 0:
         raise typer.BadParameter(f'"{to}" is before all backups')
-    moment_us = msgspec.msgpack.decode(_ask(remote, "standby.promote", msgspec.msgpack.encode(to_us)))
+    moment_us, error = msgspec.msgpack.decode(_ask(remote, "standby.promote", msgspec.msgpack.encode(to_us)))
     having = f", and has the commits up to {shown_moment(moment_us)}" if moment_us else ""
     typer.echo(f"the cluster takes writes{having}")
+    if error:
+        typer.echo(f"shardforge: the place may have later commits, which were not applied: {error}", err=True)
     if take_over:
         place = msgspec.msgpack.decode(_ask(remote, "standby.take_over"))
         typer.echo(f"it backs up to {place}, which refuses the old cluster")

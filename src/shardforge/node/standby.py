@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING, since=ClusterVersion.V0_5)
-PROMOTE: Final = Method("standby.promote", int, int, since=ClusterVersion.V0_5)
+PROMOTE: Final = Method("standby.promote", int, tuple[int, str], since=ClusterVersion.V0_5)
 TAKE_OVER: Final = Method("standby.take_over", NOTHING, str, since=ClusterVersion.V0_5)
 DEMOTE: Final = Method("standby.demote", NOTHING, int, since=ClusterVersion.V0_5)
 METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE)

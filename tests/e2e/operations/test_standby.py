@@ -145,6 +145,7 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     assert "neither a standby nor demoted" in command_at(first, "standby", "promote").stderr
     assert "cannot be demoted" in command_at(second, "standby", "demote").stderr
     assert "read-only" in command_at(second, "restore", regions.place, "--database", "shop", "--as", "copy").stderr
+    assert "do not have the moment" in command_at(second, "standby", "promote", "--to", "2999-01-01").stderr
     regions.await_sales()
     acknowledged, [(then,)] = set(regions.acknowledged), rows(first, "SELECT clock_timestamp()")
     until(lambda: rows(second, "SELECT pg_last_xact_replay_timestamp()")[0][0] > then)
@@ -162,6 +163,15 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
     first.start()
     assert "another cluster" in command_at(first, "standby", "demote").stderr
     assert rows(first, "SELECT pg_is_in_recovery()") == [(True,)]
+
+
+def test_a_standby_is_promoted_although_its_place_is_lost(regions: Regions) -> None:
+    regions.first.kill()
+    regions.place.rename(regions.place.with_name("lost"))
+    done = command_at(regions.second, "standby", "promote")
+    assert "has the commits up to" in done.stdout
+    assert "may have later commits" in done.stderr
+    regions.await_sales()
 
 
 def test_any_node_demotes_the_whole_cluster(tmp_path: Path) -> None:

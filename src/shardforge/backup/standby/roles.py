@@ -7,15 +7,14 @@ Moments are in microseconds since 1970.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from shardforge.backup.archive import Archive
 from shardforge.backup.schedule.job import back_up_now
+from shardforge.backup.schedule.record import iso
+from shardforge.backup.schedule.series import spans_of
 from shardforge.backup.standby import record as records
+from shardforge.backup.standby.source import open_source
+from shardforge.backup.standby.steps import line_of
 from shardforge.config import values
 from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, QueryError
@@ -35,7 +34,7 @@ async def follow(instance: Instance, place: str, key_file: str, delay_seconds: f
     """Make an empty cluster a standby, or give a standby another key file and delay. Raises: 55000, and as a place."""
     _check_version(instance)
     _check_paths(place, key_file)
-    await _open(place, key_file)
+    await open_source(place, key_file)
 
     async def stop_writes(transaction: Transaction, _: ClusterRole) -> ClusterRole:
         if await records.locked_record(transaction) is None:
@@ -78,28 +77,47 @@ async def _end_role(instance: Instance, then: ClusterRole) -> None:
     await change_role(instance, choose)
 
 
-async def promote(instance: Instance, to_us: int) -> int:
+async def promote(instance: Instance, to_us: int) -> tuple[int, str]:
     """Let the cluster take writes, after a standby has applied what there is up to `to_us`, or all of it for 0.
 
-    Return the moment up to which it has the other cluster's commits. A demoted cluster has all, and returns 0.
+    Return the moment up to which it has the other cluster's commits, and why it may lack later backups, if it may.
+    A demoted cluster has all commits, and returns no moment.
     Raises: 55000 for a cluster that never was a standby, 22023 for a moment that cannot be had.
     """
     _check_version(instance)
-    coordinator, moment_us = instance.store.coordinator, 0
-    if await records.read_record(coordinator) is not None:
+    coordinator = instance.store.coordinator
+    last: records.Record | None = None
+    if (record := await records.read_record(coordinator)) is not None:
+        if to_us > record.applied_us:
+            await _check_moment(record, to_us)
         await records.ask_promotion(coordinator, to_us)
-        moment_us = (await records.wait_for_promotion(instance)).applied_us
-    elif instance.live.role is ClusterRole.DEMOTED:
-        if to_us:
-            raise QueryError("a demoted cluster cannot go back to a moment", "22023", hint="Leave out --to.")
-    elif (last := await _promoted(instance)) is not None:
-        moment_us = last.applied_us
-        if 0 < to_us < moment_us:
-            raise QueryError("this cluster is promoted already, to a later moment", "22023")
-    elif instance.live.role is ClusterRole.PRIMARY:
-        raise QueryError("this cluster is neither a standby nor demoted", "55000")
+        last = await records.wait_for_promotion(instance)
+    elif instance.live.role is not ClusterRole.DEMOTED:
+        last = await _promoted(instance)
+        if last is None and instance.live.role is ClusterRole.PRIMARY:
+            raise QueryError("this cluster is neither a standby nor demoted", "55000")
+    if to_us:
+        _check_reached(last, to_us)
     await _end_role(instance, ClusterRole.PRIMARY)
-    return moment_us
+    return (0, "") if last is None else (last.applied_us, last.error)
+
+
+async def _check_moment(record: records.Record, to_us: int) -> None:
+    """Raises: 22023 unless the backups have a moment. A planned switch must not end at an earlier one."""
+    spans = spans_of(line_of(await (await open_source(record.place, record.key_file)).backups(), record.cluster))
+    if not any(first <= to_us <= last for first, last in spans):
+        earlier = max((last for _, last in spans if last < to_us), default=0)
+        hint = f"The last one before it is {iso(earlier)}." if earlier else ""
+        raise QueryError(f"the backups do not have the moment {iso(to_us)}", "22023", hint=hint)
+
+
+def _check_reached(last: records.Record | None, to_us: int) -> None:
+    """Raises: 22023 unless a standby has ended at that moment. The place may have failed during the promotion."""
+    if last is None:
+        raise QueryError("only a standby can be promoted to a moment", "22023", hint="Leave out --to.")
+    if last.applied_us != to_us and (last.error or last.promote_to_us != to_us):
+        message = f"the standby has stopped following at another moment, {iso(last.applied_us)}"
+        raise QueryError(message, "22023", detail=last.error, hint="To go on from there, leave out --to.")
 
 
 async def _promoted(instance: Instance) -> records.Record | None:
@@ -114,7 +132,7 @@ async def take_over(instance: Instance) -> str:
     last = await _promoted(instance)
     if last is None or instance.live.role is not ClusterRole.PRIMARY:
         raise QueryError("only a standby that was promoted can take a place over", "55000")
-    backups, oracle = await (await _open(last.place, last.key_file)).backups(), instance.store.coordinator.oracle
+    backups, oracle = await (await open_source(last.place, last.key_file)).backups(), instance.store.coordinator.oracle
     while backups and 0 <= backups[-1].until - await oracle.next() < _AHEAD_MAX_US:
         await instance.clock.sleep(_AGAIN_SECONDS)
     chosen = {"backup.destination": last.place, "backup.key_file": last.key_file}
@@ -135,7 +153,7 @@ async def demote(instance: Instance) -> int:
     if not config.destination:
         hint = "Name the place that the standby follows: ALTER SYSTEM SET backup.destination = '...'"
         raise QueryError("this cluster has no place for its last backup", "55000", hint=hint)
-    await _open(config.destination, config.key_file)  # writes go on if the place is away
+    await open_source(config.destination, config.key_file)  # writes go on if the place is away
 
     async def stop_writes(_: Transaction, role: ClusterRole) -> ClusterRole:
         if role is ClusterRole.STANDBY:
@@ -151,21 +169,6 @@ async def demote(instance: Instance) -> int:
     if instance.live.role is not ClusterRole.DEMOTED:
         raise QueryError("the cluster was promoted again meanwhile", "55000")
     return moment_us
-
-
-async def _open(place: str, key_file: str) -> Archive:
-    """The archive at a place, which must have one. A file system may hang, so a thread does what touches one."""
-
-    def prepared() -> Callable[[], Awaitable[Archive]]:
-        from shardforge.backup.place import StoredPlace  # few nodes need its library
-
-        try:
-            key = Path(key_file).read_bytes() if key_file else None
-        except OSError as error:
-            raise QueryError(f"the key file cannot be read at this node: {error.strerror}", "58P01") from error
-        return partial(Archive.open, StoredPlace(place), key)
-
-    return await (await asyncio.to_thread(prepared))()
 
 
 def _is_standby() -> QueryError:
