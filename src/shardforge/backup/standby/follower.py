@@ -172,6 +172,8 @@ def _hindrance(survey: Survey, line: list[Backup], record: Record) -> str:
         return f"backup {damaged[0]} cannot be applied: {survey.unusable[damaged[0]]}"
     if survey.usable and survey.usable[-1].id > newest:
         return f"another cluster, {survey.usable[-1].cluster}, has taken the place over"
+    if record.applied and not survey.usable:  # a folder that is not mounted looks like an empty one
+        return "the place has no backups any more"
     return ""
 
 
