@@ -1,7 +1,7 @@
 """The cluster is a standby through every fault, and is promoted: each state that it shows was one of the first cluster.
 
 The first cluster runs beforehand, in a world of its own. It takes numbered transactions with transfers and DDL, and
-makes backups, some of them full ones or after a gap. Its place is then replayed, backup by backup.
+makes and merges backups, some of them full ones or after a gap. Its place is then replayed, backup by backup.
 A read must give what the same query gave there after the transaction of that number, and never an earlier number.
 The promoted cluster must have the transactions up to its moment, repeat no number, and keep no rows of dropped tables.
 """
@@ -14,9 +14,10 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
-from shardforge.backup.archive import Archive, timeline_of
+from shardforge.backup.archive import Archive, Backup, timeline_of
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.merging import merge
 from shardforge.backup.standby import record as records
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
@@ -68,6 +69,8 @@ class Recording:
 
     def __init__(self) -> None:
         self.archive = memory_archive()
+        self.backups: list[Backup] = []
+        """The backups as they were made."""
         self.places: list[dict[str, bytes]] = []
         """The objects at the place after each backup."""
         self.states: list[tuple[Any, ...]] = []
@@ -97,7 +100,8 @@ class Recording:
             chance = random.random()
             if chance < 0.1:  # the changes were not kept, so there is a gap
                 await cluster.release(self.archive.header.place)
-            await create(cluster, self.archive, full=chance < 0.25, keep_seconds=KEEP_SECONDS)
+            self.backups.append(await create(cluster, self.archive, full=chance < 0.25, keep_seconds=KEEP_SECONDS))
+            await merge(self.archive)
             self.places.append({name: await place.get(name) or b"" for name in await place.names()})
 
     async def _commit(self, session: Session, statements: tuple[str, ...]) -> None:
@@ -182,7 +186,7 @@ class Standby:
     async def _choose_moment(self, random: Random) -> None:
         """The operator wants all backups, or a moment inside the last one that has appeared."""
         if self._wanted_us is None:
-            before, last = (await self._first.archive.backups())[self._shown - 2 : self._shown]
+            before, last = self._first.backups[self._shown - 2 : self._shown]
             self._wanted_us = random.choice((0, random.randint(before.time_us, last.time_us)))
         while self._shown < BACKUPS and not self._wanted_us:
             await self._show_next()
@@ -208,17 +212,18 @@ class Standby:
             try:
                 await records.ask_promotion(instance.store.coordinator, self._to_us)
             except DatabaseError as error:
-                if error.sqlstate not in ("55000", "22023"):  # it is promoted already, or has passed the moment
-                    raise
-                if error.sqlstate == "22023":
+                if error.sqlstate == "22023":  # it has passed the moment
                     self._wanted_us = 0
                     return await self.judge(session)
+                if error.sqlstate != "55000":  # else it is promoted already
+                    raise
             self._last = await records.wait_for_promotion(instance)
         await self._read(session)
-        wrong, moment = [], self._last.applied
+        wrong: list[str] = []
+        moment = self._last.applied
         if not bisect_right(first.ended, moment) <= self.seen + 1 <= bisect_right(first.begun, moment):
             wrong.append(f"the standby has {self.seen} transactions, which are not those up to its moment")
-        wrong += await self._wrong_moment(self._last)
+        wrong += self._wrong_moment(self._last)
         [(ticket,)] = await rows_of(session, "SELECT nextval('trail_ticket_seq')")
         if ticket <= self.seen:
             wrong.append(f"the sequence repeats {ticket}")
@@ -227,8 +232,8 @@ class Standby:
         await self._read(session)  # a repeated oid or row number would have replaced something
         return self.wrong + wrong + await leftovers(instance)
 
-    async def _wrong_moment(self, last: records.Record) -> list[str]:
-        backups = await self._first.archive.backups()
+    def _wrong_moment(self, last: records.Record) -> list[str]:
+        backups = self._first.backups
         wanted = timeline_of(backups).timestamp_at(last.promote_to_us) if last.promote_to_us else backups[-1].until
         best = max(min(backup.until, wanted) for backup in backups if backup.since <= wanted)
         return [] if last.applied == best else [f"the standby was promoted at {last.applied}, not at {best}"]

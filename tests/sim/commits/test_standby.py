@@ -12,6 +12,7 @@ import pytest
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.merging import merge
 from shardforge.backup.standby import applying, conflicts
 from shardforge.backup.standby.record import Record, ask_promotion, begin_following, read_record, wait_for_promotion
 from shardforge.errors import DatabaseError, NetworkError
@@ -220,6 +221,24 @@ async def test_a_landing_whose_backup_has_gone_leaves_no_row_of_its_moment(pair:
     await pair.pass_on("DELETE FROM t WHERE n > 4; DROP TABLE gone", full=True)
     await pair.assert_same("SELECT n FROM t ORDER BY n")
     await pair.promote()
+    assert await leftovers(pair.standby.instance) == []
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_standby_goes_on_inside_a_merged_backup_and_purges_what_came_and_went_there(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT generate_series(1, 9) n")
+    await pair.pass_on("DELETE FROM t WHERE n = 1")
+    await pair.follow(delay_seconds=3600)
+    for script in ["CREATE TABLE brief AS SELECT 1 AS n", "DROP TABLE brief", *["UPDATE t SET n = n + 1"] * 13]:
+        await pair.run(script)
+        await asyncio.sleep(1)
+        await pair.back_up()
+    [merged] = await merge(pair.archive)
+    assert merged.after < (await read_record(pair.standby.coordinator)).applied < merged.until
+    assert (await pair.promote()).applied == merged.until
+    await pair.assert_same("SELECT n FROM t ORDER BY n")
     assert await leftovers(pair.standby.instance) == []
 
 
