@@ -102,11 +102,11 @@ class Soak:
             for end in (self.writing.end, self.reading.end, self.store.kill, self.first.kill, self.standby.kill):
                 stack.callback(end)
             self._begin()
-            deadline, parts = time.monotonic() + seconds, list(PARTS)  # so that the shortest run kills each
+            deadline = time.monotonic() + seconds
+            self._round(PARTS, controllers=True)  # so that even the shortest run has the worst
             while time.monotonic() < deadline:
-                self._break(parts)
-                self._stay_calm()
                 parts = self.choice.sample(PARTS, self.choice.choice((1, 1, 2, 3)))
+                self._round(parts, controllers=self.choice.random() < 0.5)
             self._take_over()
             self._revive()
             self.standby.verify()
@@ -136,10 +136,10 @@ class Soak:
         self.reading.begin(self.auditors)
         self._say("the standby follows")
 
-    def _break(self, parts: Sequence[str]) -> None:
+    def _round(self, parts: Sequence[str], *, controllers: bool) -> None:
         """Kill one process of each part, start them again, and wait until the standby has what was committed since."""
-        victims = dict(map(self._victim, parts))
-        self._pass(self.choice.uniform(0, EVERY_SECONDS))
+        victims = dict(self._victim(part, controllers=controllers) for part in parts)
+        self._await_moment_to_strike()
         for victim in victims.values():
             victim.kill()
         self._say(f"killed {', '.join(victims)}")
@@ -151,14 +151,21 @@ class Soak:
         self._say(f"the standby has caught up {bank.now() - mended:.1f} s after all ran again")
         self.first.settle()
         self.standby.settle()
+        self._stay_calm()
 
-    def _victim(self, part: str) -> tuple[str, ServerProcess | Store]:
-        """The controller makes or applies the backups, so it is chosen more often than the other nodes."""
+    def _await_moment_to_strike(self) -> None:
+        """Mostly that is when the next backup is made or applied, which a random moment would seldom hit."""
+        age = self.first.until(lambda status: status["backups"])["backups"]["age_seconds"]
+        later = self.choice.uniform(0, self.choice.choice((0.2, 1.5, EVERY_SECONDS)))
+        self._pass(max(0.0, EVERY_SECONDS - age) + later)
+
+    def _victim(self, part: str, *, controllers: bool) -> tuple[str, ServerProcess | Store]:
+        """The process to kill, and its name. The controllers are those that make and apply the backups."""
         if part == "store":
             return "the store", self.store
         cluster = self.first if part == "first" else self.standby
         controller = cluster.controller()
-        number = self.choice.choice([controller, *cluster.nodes])
+        number = controller if controllers else self.choice.choice(list(cluster.nodes))
         return f"{part} node {number}{' (controller)' if number == controller else ''}", cluster.nodes[number]
 
     def _stay_calm(self) -> None:
@@ -169,13 +176,13 @@ class Soak:
         stuck = [f"{type(client).__name__} {client.number}" for client in clients if client.last < since]
         assert not stuck, f"{stuck} did nothing in a calm; they were told {self.writing.told}, {self.reading.told}"
         behind = max(audit.begun - audit.newest for audit in self.audits if audit.begun > begun)
-        said = self.standby.status()["standby"]["behind_seconds"]
+        said = self.standby.until(lambda status: status["standby"])["standby"]["behind_seconds"]
         self._say(f"calm: reads were at most {behind:.1f} s behind, and the status says {said:.1f} s")
         assert max(behind, said) < BEHIND_SECONDS_MAX, "the standby is too far behind"
 
     def _take_over(self) -> None:
         """Destroy the first cluster amid its work, and promote the standby."""
-        self._pass(self.choice.uniform(0, EVERY_SECONDS))
+        self._await_moment_to_strike()
         self.first.kill()
         destroyed = bank.now()
         self.writing.end()
