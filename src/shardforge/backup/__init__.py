@@ -1,6 +1,7 @@
 """This package backs up and restores a running cluster. See docs/backup.md for users, decision 34 for the reasons.
 
     place     a folder or an object store, and all reading and writing of it
+    threads   the threads that wait for a place
     archive   the chain of backups in a place, and their files
     blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
     ownership the cluster that may write to a place

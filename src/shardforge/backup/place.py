@@ -5,7 +5,6 @@ Whoever puts an object puts it whole: nobody ever reads a part of one. In a fold
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
 import re
@@ -20,6 +19,7 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError, PermissionDeniedError
 from obstore.store import LocalStore, from_url
 
+from shardforge.backup.threads import on_place_thread
 from shardforge.errors import QueryError, StorageError
 from shardforge.storage.files import sync_whole
 
@@ -185,7 +185,7 @@ def _connection_settings(url: str) -> dict[str, str]:
 async def _on_thread(doing: str, call: Callable[[], T]) -> T:
     """The call's result. Raises StorageError."""
     try:
-        return await asyncio.to_thread(call)
+        return await on_place_thread(call)
     except (BaseError, OSError) as error:
         raise _failure(doing, error) from error
 

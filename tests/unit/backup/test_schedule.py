@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from shardforge.backup.place import without_credentials
@@ -49,6 +52,20 @@ def test_errors_of_a_store_lose_their_credentials(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
     told = without_credentials("GET http://ann:word@store:9000/a?sig=x&y=z failed for hunter2")
     assert told == "GET http://store:9000/a failed for ..."
+
+
+@pytest.mark.slow
+def test_a_call_that_hangs_does_not_keep_its_process_from_ending() -> None:
+    program = """
+import asyncio, threading
+from shardforge.backup.threads import on_place_thread
+async def main():
+    loop, begun = asyncio.get_running_loop(), asyncio.Event()
+    asyncio.ensure_future(on_place_thread(lambda: (loop.call_soon_threadsafe(begun.set), threading.Event().wait())))
+    await begun.wait()
+asyncio.run(main())
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=60, check=True)
 
 
 def test_a_stranger_does_not_learn_where_the_backups_are() -> None:

@@ -33,6 +33,7 @@ from shardforge.backup.schedule.record import (
 )
 from shardforge.backup.schedule.series import Series, Spans
 from shardforge.backup.standby.record import RECORD_KEY as STANDBY_KEY
+from shardforge.backup.threads import on_place_thread
 from shardforge.config.live import ClusterRole
 from shardforge.config.sections import BackupConfig
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
@@ -71,7 +72,7 @@ async def open_stored(destination: str, key_file: str) -> Archive:
             raise QueryError(f"backup.key_file cannot be read: {error.strerror}", "58P01") from error
         return partial(Archive.open, StoredPlace(destination, create=True), key, create=True)
 
-    return await (await asyncio.to_thread(prepared))()
+    return await (await on_place_thread(prepared))()
 
 
 async def back_up_now(instance: Instance, *, take_over: bool = False) -> int:
