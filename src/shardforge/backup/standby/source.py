@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.place import Place, StoredPlace
+from shardforge.backup.threads import on_place_thread
 from shardforge.errors import DatabaseError, StorageError, unsupported
 
 SILENCE_SECONDS: Final = 5.0
@@ -25,7 +26,7 @@ class SourceError(StorageError):
 
 async def open_source(place: str, key_file: str) -> Archive:
     """The backups in a folder or an object store. A file system may hang, so a thread looks for the folder."""
-    return await Archive.open(await asyncio.to_thread(StoredPlace, place), Path(key_file) if key_file else None)
+    return await Archive.open(await on_place_thread(lambda: StoredPlace(place)), Path(key_file) if key_file else None)
 
 
 async def watched(opening: Awaitable[Archive], is_hurried: Callable[[], bool]) -> Archive:
