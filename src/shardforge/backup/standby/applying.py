@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.backup.archive import Archive
+from shardforge.backup.archive import Archive, Backup, chain
 from shardforge.backup.by_workers import FileLanding
 from shardforge.backup.plan import PLANS_PREFIX, Plan
 from shardforge.backup.recovery import BLOCKS_BYTES
@@ -66,14 +66,14 @@ class Applier:
         self._coordinator = instance.store.coordinator
         self._landing = FileLanding(self._coordinator, instance.workers, instance.announce_rows)
 
-    async def apply(self, archive: Archive, record: Record, step: Step) -> None:
-        """Take the standby from its record to the step's moment."""
+    async def apply(self, archive: Archive, usable: list[Backup], record: Record, step: Step) -> None:
+        """Take the standby from its record to the step's moment. `usable` are the backups at the place."""
         if not step.is_whole:
             definitions = await _gathered(changes_since(archive, step.backup, record.applied, step.at, SPANS))
             rows = changes_since(archive, step.backup, record.applied, step.at, _ROWS)
             await self._commit_step(record, step, rows, definitions, await _passed(archive, record, step, definitions))
             return
-        state = await State.find(archive, step.at)
+        state = State(archive, chain(usable, step.backup), step.at)
         definitions = await _gathered(_as_versions(state, SPANS))
         plan = await run_preemptible(_unchanged, definitions)
         keys = await run_preemptible(Keys, plan.tables, Numbers({}))

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from shardforge.backup.archive import Archive, Backup, Survey, id_of
+from shardforge.backup.archive import Archive, Backup, Survey, chain, id_of
 from shardforge.backup.standby.applying import Applier, sequence_positions
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.source import SILENCE_SECONDS, OpenFollowed, SourceError, watched
@@ -105,12 +105,12 @@ class Follower:
         if step is not None:
             if step.is_whole and record.applied:
                 log.warning("backup %s does not continue what the standby has: all rows are compared", step.backup.id)
-            await self._applier.apply(archive, record, step)
+            await self._applier.apply(archive, survey.usable, record, step)
             self._failing_ns = None
             return True
         hindrance = _hindrance(survey, line, record)
         if record.promoting:
-            await self._promote(record, await _later_positions(archive, line, record), hindrance)
+            await self._promote(record, await _later_positions(archive, survey, line, record), hindrance)
         else:
             await self._note_error(record, hindrance)
         return False
@@ -143,6 +143,8 @@ class Follower:
         await self._coordinator.membership.calls.everywhere(FORGET, None)
         await self._applier.promote(record, positions, error)
         log.info("the standby is promoted, with the commits up to %s", shown(record.applied_us))
+        if error:
+            log.warning("the place may have later commits: %s", error)
 
     async def _note_error(self, record: Record, error: str) -> None:
         if error != record.error:
@@ -177,8 +179,8 @@ def _hindrance(survey: Survey, line: list[Backup], record: Record) -> str:
     return ""
 
 
-async def _later_positions(archive: Archive, line: list[Backup], record: Record) -> Versions:
+async def _later_positions(archive: Archive, survey: Survey, line: list[Backup], record: Record) -> Versions:
     """The sequences of the newest backup, if a promotion leaves that out."""
     if not record.applied or not line or line[-1].until <= record.applied:
         return {}
-    return await sequence_positions(await State.find(archive, line[-1].until))
+    return await sequence_positions(State(archive, chain(survey.usable, line[-1]), line[-1].until))
