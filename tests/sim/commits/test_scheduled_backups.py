@@ -248,8 +248,8 @@ def test_backups_go_on_under_all_faults(seed: int) -> None:
         (Series._attempt, "keep_seconds=self._terms.held", "keep_seconds=0", "are missing"),
         (
             ScheduledBackups._follow_configuration,
-            "elif is_wanted:",
-            "elif is_wanted and not record.newest:",
+            "elif is_wanted ",
+            "elif is_wanted and not record.newest ",
             "no backup",
         ),
     ],

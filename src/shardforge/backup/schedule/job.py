@@ -177,7 +177,7 @@ class ScheduledBackups:
             self._record = record = Record(destination)
         if self._series is not None:
             self._series.change(self._terms)
-        elif is_wanted:
+        elif is_wanted and self._task is None:  # a task without a series rests after a mistake
             self._opened_with = destination, config.key_file
             opening = partial(self._open_archive, *self._opened_with)
             cluster = LocalCluster(self._instance)
