@@ -1,6 +1,6 @@
 """The life of a release under writers: no acknowledged commit is lost, and no writer stands for five seconds.
 
-    python -m tests.e2e.kubernetes FOLDER [--steps grow shrink]
+    python -m tests.e2e.kubernetes FOLDER [--steps grow shrink] [--processes 2]
 
 The folder must be new. Afterwards it has the output of the control plane and of each pod.
 """
@@ -29,7 +29,6 @@ STAND_SECONDS_MAX = 5.0
 DOWN_SECONDS = 20.0
 """How long a pod stays down during the update. A pod without the hook would have stopped well before."""
 VALUES: Object = {
-    "processes": 1,
     "certsSecret": "tls",
     "zones": {"locality": True},
     "env": {"SHARDFORGE_RAFT_MAX_LOG_ENTRIES": 1_000_000, "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": 4},
@@ -64,8 +63,8 @@ def empty(release: Release) -> None:
     release.wait("the pod is made again", lambda: release.kubelet.pods.get(emptied, old) is not old)
     release.wait("the budget lets another pod go", lambda: release.evict(evicted))
     status = release.status()
-    (newcomer,) = {node["id"] for node in status["nodes"]} - before
-    assert all(newcomer in shard["voters"] for shard in status["shards"]), "the pod was ready without its data"
+    newcomers = {node["id"] for node in status["nodes"]} - before
+    assert all(newcomers & set(shard["voters"]) for shard in status["shards"]), "the pod was ready without its data"
 
 
 def grow(release: Release) -> None:
@@ -165,6 +164,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("folder", type=Path)
     parser.add_argument("--steps", nargs="+", choices=names, default=names)
+    parser.add_argument("--processes", type=int, default=1, help="of each pod")
     options = parser.parse_args()
     require_programs()
     isolate()
@@ -175,15 +175,15 @@ def main() -> None:
         if steps:
             plane.add_namespace("shop", "restricted")
             with kubelet(plane, "shop", folder / "shop") as stand_in:
-                release = Release(plane, stand_in, folder / "shop", "tls")
-                release.apply(**VALUES)
+                release = Release(plane, stand_in, folder / "shop", cert_manager=True)
+                release.apply(**VALUES, processes=options.processes)
                 live(release, steps)
         if "upgrade" in options.steps:
             plane.add_namespace("previous", "baseline")  # the pods of that chart are not restricted
             with kubelet(plane, "previous", old := folder / "previous") as stand_in:
                 unpack_previous_release(old)
                 stand_in.checkouts["shardforge:previous"] = old
-                release = Release(plane, stand_in, old, "node")
+                release = Release(plane, stand_in, old, cert_manager=False)
                 release.apply(old / CHART.relative_to(ROOT), image="shardforge:previous", certsSecret="tls")
                 live(release, [upgrade])
 

@@ -35,10 +35,10 @@ PACE_SECONDS = 0.1
 
 
 class Release:
-    """It begins with the Secrets and the claim that values may name. `stem` names the files of the certificate."""
+    """It begins with Secrets and a claim. The certificate's files have cert-manager's names, or ours."""
 
-    def __init__(self, plane: ControlPlane, kubelet: Kubelet, folder: Path, stem: str) -> None:
-        self.plane, self.kubelet, self._folder, self._stem = plane, kubelet, folder, stem
+    def __init__(self, plane: ControlPlane, kubelet: Kubelet, folder: Path, *, cert_manager: bool) -> None:
+        self.plane, self.kubelet, self._folder, self._cert_manager = plane, kubelet, folder, cert_manager
         self._service = f"{NAME}.{kubelet.namespace}.svc"
         self._password = secrets.token_hex(8)
         self._authority = folder / "certs"
@@ -69,14 +69,16 @@ class Release:
         (certificate,) = self._authority.glob("*/node.crt")
         key, authority = certificate.with_name("node.key"), self._authority / "ca.crt"
         self._security = SecurityConfig(tls_certificate=str(certificate), tls_key=str(key), tls_ca=str(authority))
-        files = {f"{self._stem}.crt": certificate, f"{self._stem}.key": key, "ca.crt": authority}
+        files = {file.name: file for file in certificate.parent.iterdir()}
+        if self._cert_manager:
+            files = {"tls.crt": certificate, "tls.key": key, "ca.crt": authority}
         return {name: file.read_bytes() for name, file in files.items()}
 
     def renew_certificate(self) -> str:
         """Put a new certificate into the Secret, as cert-manager would, and return it."""
         files = self._issue()
         self.plane.ask("PATCH", f"{self.kubelet.path}/secrets/tls", {"data": _encoded(files)})
-        return files[f"{self._stem}.crt"].decode()
+        return files["tls.crt"].decode()
 
     def apply(self, chart: Path = CHART, **changes: Any) -> None:
         """Install the release, or upgrade it with these values changed."""
@@ -128,8 +130,13 @@ class Release:
 
         def is_whole() -> bool:
             status = self.status()
-            alive = [node["alive"] for node in status.get("nodes", [])]
-            return alive == [True] * wanted and not status["under_replicated_shards"]
+            nodes = status.get("nodes", [])
+            machines = {node.get("machine", node["id"]) for node in nodes}
+            return (
+                len(machines) == wanted
+                and all(node["alive"] for node in nodes)
+                and not status["under_replicated_shards"]
+            )
 
         self.wait(f"{wanted} pods are new and ready", is_rolled_out)
         self.wait(f"the cluster has {wanted} nodes and all replicas", is_whole)
