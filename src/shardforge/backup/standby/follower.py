@@ -16,7 +16,7 @@ from shardforge.backup.archive import Archive, Backup, Survey, chain, id_of
 from shardforge.backup.standby.applying import Applier, sequence_positions
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.source import SILENCE_SECONDS, OpenFollowed, SourceError, watched
-from shardforge.backup.standby.steps import line_of, next_step
+from shardforge.backup.standby.steps import followed_line, next_step
 from shardforge.backup.state import State, Versions, shown
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, TransactionError
@@ -97,7 +97,7 @@ class Follower:
     async def _follow(self, record: Record) -> bool:
         archive = await self._archive(record)
         survey = await archive.survey()
-        line = line_of(survey.usable, record.cluster or (survey.usable[-1].cluster if survey.usable else ""))
+        line = followed_line(survey.usable, record)
         if line and line[-1].time_us > record.newest_us:
             await self._note(record, partial(replace, newest_us=line[-1].time_us))
             record = replace(record, newest_us=line[-1].time_us)
@@ -176,6 +176,8 @@ def _hindrance(survey: Survey, line: list[Backup], record: Record) -> str:
         return f"another cluster, {survey.usable[-1].cluster}, has taken the place over"
     if record.applied and not survey.usable:  # a folder that is not mounted looks like an empty one
         return "the place has no backups any more"
+    if record.promoting and record.promote_to_us > (line[-1].time_us if line else record.applied_us):
+        return f"the place shows no backup up to {shown(record.promote_to_us)}"  # another node may see more of it
     return ""
 
 

@@ -14,7 +14,7 @@ from shardforge.backup.schedule.record import iso
 from shardforge.backup.schedule.series import spans_of
 from shardforge.backup.standby import record as records
 from shardforge.backup.standby.source import open_source
-from shardforge.backup.standby.steps import line_of
+from shardforge.backup.standby.steps import followed_line
 from shardforge.config import values
 from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, QueryError
@@ -104,7 +104,7 @@ async def promote(instance: Instance, to_us: int) -> tuple[int, str]:
 
 async def _check_moment(record: records.Record, to_us: int) -> None:
     """Raises: 22023 unless the backups have a moment. A planned switch must not end at an earlier one."""
-    spans = spans_of(line_of(await (await open_source(record.place, record.key_file)).backups(), record.cluster))
+    spans = spans_of(followed_line(await (await open_source(record.place, record.key_file)).backups(), record))
     if not any(first <= to_us <= last for first, last in spans):
         earlier = max((last for _, last in spans if last < to_us), default=0)
         hint = f"The last one before it is {iso(earlier)}." if earlier else ""

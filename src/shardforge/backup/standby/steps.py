@@ -34,6 +34,19 @@ def line_of(backups: Sequence[Backup], cluster: str) -> list[Backup]:
     return [backup for backup in backups if not cluster or backup.cluster in ("", cluster)]
 
 
+def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
+    """The backups that a standby may apply."""
+    if record.cluster or not backups:
+        return line_of(backups, record.cluster)
+    if not record.applied:
+        return line_of(backups, backups[-1].cluster)
+    # It has followed release 0.4.0. After an upgrade the backups go on, but another cluster begins with a full one.
+    first = next((backup for backup in backups if backup.cluster), None)
+    if first is None or (first.full and first.since == first.until):
+        return [backup for backup in backups if not backup.cluster]
+    return line_of(backups, first.cluster)
+
+
 def limit_of(record: Record, now_us: int) -> int | None:
     """The latest time that the standby may show; None: any."""
     if record.promoting:

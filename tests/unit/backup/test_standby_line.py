@@ -1,0 +1,33 @@
+"""A standby follows one cluster, and a promotion never ends before its moment without an error."""
+
+from __future__ import annotations
+
+from shardforge.backup.archive import FORMAT, Backup, Survey, id_of
+from shardforge.backup.standby.follower import _hindrance
+from shardforge.backup.standby.record import Record
+from shardforge.backup.standby.steps import followed_line
+
+
+def backup(after: int, until: int, cluster: str = "") -> Backup:
+    base = id_of(after) if after else ""
+    return Backup(FORMAT, id_of(until), after, after or until, until, base, (), "0.5.0", 0.0, cluster=cluster)
+
+
+def test_a_standby_of_release_040_follows_an_upgrade_but_no_other_cluster() -> None:
+    old, record = [backup(0, 10), backup(10, 20)], Record("/backups", applied=20, applied_us=20)
+    upgraded = [*old, backup(20, 30, "ours")]
+    assert followed_line([*upgraded, backup(0, 40, "other")], record) == upgraded
+    assert followed_line([*old, backup(0, 30, "other"), backup(30, 40, "other")], record) == old
+
+
+def test_a_promotion_has_an_error_if_the_controller_does_not_see_its_moment() -> None:
+    line = [backup(0, 10), backup(10, 20)]
+    survey = Survey(line, {}, [], {})
+
+    def hindrance(to_us: int) -> str:
+        return _hindrance(
+            survey, line, Record("/backups", applied=20, applied_us=20, promoting=True, promote_to_us=to_us)
+        )
+
+    assert not hindrance(20)
+    assert "shows no backup" in hindrance(30)
