@@ -99,7 +99,7 @@ def _clear(path: Path) -> None:
     from shardforge.storage.process_folders import clear_after_leave  # other commands need none of it
 
     if kept := clear_after_leave(path):
-        typer.echo(f"The replicas that the cluster does not use any more are kept in {kept}.")
+        typer.echo(f"The replicas and other files that the node does not use any more are kept in {kept}.")
     typer.echo("At its next start, this node joins as a new one.")
 
 

@@ -1,7 +1,7 @@
 """The folders of a machine's further processes: `process_2`, `process_3` ... inside its data directory.
 
 Each is a data directory of its own (`layout.py`), and may hold the only replica of a shard.
-Invariant: neither `retire` nor `clear_after_leave` deletes a replica.
+Invariant: neither `retire` nor `clear_after_leave` deletes a replica, and the latter no file of the operator.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from shardforge.storage.files import OsFiles, failure
 from shardforge.storage.layout import DataDirectory
 
 _NAME: Final = re.compile(r"process_([2-9]|[1-9][0-9]+)")
+_DISPOSABLE: Final = re.compile(r"cluster|shards|reserve|bulk|columns|vectors|spill|process_[0-9]+")
+"""What a node makes in its directory. Anything else may be the operator's, such as a key or a dictionary."""
 
 
 def number_of(folder: Path) -> int:
@@ -79,14 +81,14 @@ def retire(folder: Path) -> Path | None:
 
 
 def clear_after_leave(path: Path) -> Path | None:
-    """Make the directory of a machine that has left a new one; where its replicas are kept, if it has any.
+    """Make the directory of a machine that has left a new one; where its replicas or foreign files are kept, if any.
 
     Raises: StorageError.
     """
     with closing(DataDirectory.take(path)) as directory:
         directory.found_no_more()  # after a crash half way, a founder without shards would make them anew
         kept = directory.retire()
-    if any(kept.rglob("shard_*")):
+    if any(kept.rglob("shard_*")) or not all(_DISPOSABLE.fullmatch(entry.name) for entry in kept.iterdir()):
         return kept
     try:
         remove(kept)

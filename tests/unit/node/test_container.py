@@ -73,6 +73,12 @@ def test_the_directory_of_a_node_that_has_left_is_new_and_no_replica_is_deleted(
     DataDirectory.open(tmp_path, node_id=6, cluster_name="test").close()
 
 
+def test_the_operators_files_outlast_a_leave(tmp_path: Path):
+    DataDirectory.open(tmp_path, node_id=4, cluster_name="test").close()
+    (tmp_path / "backup.key").write_text("secret")
+    assert (clear_after_leave(tmp_path) / "backup.key").read_text() == "secret"
+
+
 @pytest.mark.parametrize("more", [{}, {"SHARDFORGE_CLUSTER_JOIN": "a:1", "SHARDFORGE_CLUSTER_NODE_ID": "4"}])
 def test_a_node_that_could_not_join_anew_is_refused_at_its_start(more: dict[str, str]):
     with pytest.raises(ConfigError, match=r"cluster\.rejoin"):
