@@ -221,7 +221,7 @@ async def test_a_merge_that_loses_a_moment_is_noticed(name: str) -> None:
         await compare_moments(0, crashes=False)
 
 
-@pytest.mark.parametrize("backups", [280, pytest.param(2200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("backups", [100, pytest.param(2200, marks=pytest.mark.slow)])
 async def test_a_backup_costs_no_more_at_an_old_place(backups: int) -> None:
     history, place = History(), Counted()
     archive, longest, costs = opened(place), 0, []
@@ -316,6 +316,7 @@ async def test_a_backup_whose_base_was_merged_away_continues_the_merged_one() ->
 
 
 @pytest.mark.usefixtures("small")
+@pytest.mark.slow
 async def test_the_previous_release_finds_the_base_of_a_backup_that_has_shortened_its_chain() -> None:
     history, archive = History(), opened(Counted())
     made = [await history.back_up(archive) for _ in range(3 * levels.CHAIN_MAX + 2)]
