@@ -72,6 +72,7 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
     """Raises: 42704 for an unknown name, 55P02 for one that cannot change so, 22023 for a wrong value."""
     config = session.instance.config
     keys = {f"{section}.{key}" for section, key, _, _ in entries(config)}
+    reserved = {key.partition(".")[0] for key in keys} - {"backup"}  # release 0.4.0 took custom parameters there
     if name in SYSTEM_KEYS:
         try:
             if value is not None:
@@ -87,7 +88,7 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
         raise QueryError(f'parameter "{name}" cannot be changed by ALTER SYSTEM', "55P02", hint=hint)
     elif name in _OF_ONE_SESSION or name in CONSTANTS or _is_only_shown(name):
         raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
-    elif name in PARAMETERS or "." not in name or name.partition(".")[0] in {key.partition(".")[0] for key in keys}:
+    elif name in PARAMETERS or "." not in name or name.partition(".")[0] in reserved:
         normalized(name, session.settings.show(name) if value is None else value)
     else:
         check_custom_name(name)
