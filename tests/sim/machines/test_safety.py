@@ -25,7 +25,8 @@ def safety_of(cluster: Cluster, number: int) -> Safety:
         peering,
         lambda: node.controller,
         lambda: node.clock.monotonic_ns() / 1e9,
-        lambda: None,
+        instance=lambda: None,
+        backups=lambda: None,
     )
     return Safety(node.id, live, peering, node.clock, operations.status, lambda: False)
 
