@@ -59,6 +59,14 @@ def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
     return list(dict.fromkeys([*parents, *(far for parent in parents for far in ancestor_types(catalog, parent))]))
 
 
+def origin_of_check(catalog: CatalogSnapshot, table: Table, expression: str) -> Table:
+    """The farthest ancestor that hands a CHECK down to a table, or the table itself."""
+    for parent in map(catalog.table_by_id, table.inheritance.parents if table.inheritance else ()):
+        if parent is not None and any(one.expression == expression and not one.no_inherit for one in parent.checks):
+            return origin_of_check(catalog, parent, expression)
+    return table
+
+
 def attnums_by_name(table: Table, other: Table) -> dict[int, int]:
     """Map a table's attnums to those of another table's columns of the same names."""
     theirs = {column.name: column.id for column in other.columns if not column.dropped}

@@ -19,6 +19,7 @@ from shardforge.sql.bind.expressions.casts import (
     type_name,
 )
 from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.inheritance import origin_of_check
 from shardforge.sql.bind.query.from_items import ROW_KEY, TABLE_OID, Pairs, RelationItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Shared, Visible
 from shardforge.sql.bind.tree import (
@@ -125,7 +126,8 @@ def open_returned(scope: Scope, table: Table, alias: str, ids: dict[int, ColumnI
 def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, ColumnId], clause: str) -> Expression:
     """Stored text over the columns of a row."""
     scope = Scope(shared)
-    scope.namespace.append((open_row if clause == "check" else open_stored)(scope, table, _alias_in(text, table), ids))
+    row = (open_row if clause == "check" else open_stored)(scope, table, table.name, ids)
+    scope.namespace.append(_as_known_to(text, row, table, shared))
     shared.silent += 1
     try:
         with shared.env.needs.none():
@@ -135,9 +137,16 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
         shared.silent -= 1
 
 
-def _alias_in(expression: str | Node, table: Table) -> str:
-    """The name by which an expression knows its table."""
-    return STORED_ROW if isinstance(expression, str) and has_whole_row(expression) else table.name
+def _as_known_to(expression: str | Node, row: Visible, table: Table, shared: Shared) -> Visible:
+    """A table's row as an expression knows it. The whole row of an inherited CHECK is that of the parent."""
+    if not isinstance(expression, str) or not has_whole_row(expression):
+        return row
+    owner = table if shared.catalog is None else origin_of_check(shared.catalog, table, expression)
+    if owner is table:
+        return Visible(STORED_ROW, row.columns, row.item)
+    own = {column.name: column for column in row.columns}
+    columns = [own[column.name] for column in stored_columns(owner) if column.name in own]
+    return Visible(STORED_ROW, columns, row.item, row_type=owner.type_oid)
 
 
 def bind_stored_condition(
@@ -318,7 +327,7 @@ def bind_table_expression(
     shared = Shared(env)
     ids = {column.id: ColumnId(column.id) for column in table.columns}
     scope = Scope(shared)
-    scope.namespace.append(open_row(scope, table, _alias_in(expression, table), ids))
+    scope.namespace.append(_as_known_to(expression, open_row(scope, table, table.name, ids), table, shared))
     stored = isinstance(expression, str)
     shared.silent += stored
     node = parse_expression(expression) if isinstance(expression, str) else expression

@@ -60,3 +60,22 @@ async def test_a_check_with_a_whole_row_is_not_named_after_a_column() -> None:
         session = session_of(node)
         await run(session, "CREATE TABLE t (id int, v int, CHECK (t IS NOT NULL AND id > 0))")
         await run(session, "ALTER TABLE t DROP CONSTRAINT t_check")
+
+
+async def test_an_inherited_check_sees_the_row_of_the_parent() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        for text in (
+            "CREATE TABLE t (id int, v int, CHECK (t IS NOT NULL))",
+            "CREATE TABLE child (extra int) INHERITS (t); CREATE TABLE grandchild (more int) INHERITS (child)",
+            "INSERT INTO child VALUES (1, 2, NULL); INSERT INTO grandchild VALUES (1, 2, NULL, NULL)",
+            "ALTER TABLE t ADD CHECK (to_jsonb(t.*) - 'id' <> '{\"v\": 5}')",
+        ):
+            await run_script(session, text)
+        for table in ("t", "child", "grandchild"):
+            for values in ("(1, NULL)", "(1, 5)"):
+                assert (await failure(session, f"INSERT INTO {table} VALUES {values}")).sqlstate == "23514"
+        await run_script(session, "ALTER TABLE t RENAME v TO w; ALTER TABLE t ADD z int DEFAULT 1")
+        await run_script(session, "INSERT INTO child (id, w) VALUES (1, 2); UPDATE t SET id = 2")
+        assert (await failure(session, "UPDATE grandchild SET z = NULL")).sqlstate == "23514"
+        await run_script(session, "ALTER TABLE t DROP z; INSERT INTO grandchild (id, w) VALUES (1, 2)")
