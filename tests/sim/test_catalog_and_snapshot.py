@@ -26,7 +26,7 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import admission
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
-from tests.sim.scenes import SceneClient, run_scene
+from tests.sim.scenes import SceneClient, run_scene, until
 from tests.sim.seeds import assert_noticed
 from tests.sim.test_ddl import waiting
 
@@ -271,6 +271,14 @@ async def a_template_is_renamed_while_it_is_copied(cluster):
     assert await (await log_in(cluster, "e")).value("TABLE t") == 1
 
 
+async def a_new_table_is_named_at_a_process_that_was_declared_dead(cluster):
+    one, three = await cluster.session(1), await cluster.session(3)
+    cluster.cut(3)
+    await until(lambda: 3 not in cluster[1].services.oracle.members.values())
+    await one.run("CREATE TABLE late (id int)")
+    assert await three.outcome("TABLE late") in ("57P01", "57P03", "08006")  # each sends the client elsewhere
+
+
 UNMARKED = Publisher.log, "if changes and not private:", "if False:"
 FORGOTTEN = (
     CatalogStore._dated,
@@ -287,7 +295,11 @@ MUTANTS = {
     ),
     "names are missed under the mark": (
         a_new_table_is_named_before_the_announcement,
-        (shared_plans.prepare_sent, "if not session.instance.catalog.has_pending_ddl():", "if True:"),
+        (shared_plans.prepare_sent, "if not _may_lack_definitions(session):", "if True:"),
+    ),
+    "names are missed without the lease": (
+        a_new_table_is_named_at_a_process_that_was_declared_dead,
+        (shared_plans._may_lack_definitions, "not catalog.is_in_force()", "catalog.has_pending_ddl()"),
     ),
     "snapshots overlook the mark": (
         ddl_commits_while_a_snapshot_is_asked_for,

@@ -19,7 +19,7 @@ from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.standby import record as records
-from shardforge.errors import DatabaseError, declared_dead
+from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sim.clients import Client, rows_of
@@ -195,12 +195,7 @@ class Standby:
         least = self.seen
         if least < 0 and await rows_of(session, "SELECT to_regclass('steps') IS NULL") == [(True,)]:
             return
-        try:
-            [state] = await rows_of(session, STATE)
-        except DatabaseError as error:
-            if error.sqlstate == "42P01" and not session.coordinator.holds_lease():
-                raise declared_dead() from error  # it binds by its old catalog until it hears of that (rule R8)
-            raise
+        [state] = await rows_of(session, STATE)
         number = state[0]
         if number is None or number < least or state != self._first.states[number]:
             self.wrong.append(f"the standby shows {state}, after transaction {least}, as the first cluster never did")

@@ -39,11 +39,17 @@ def prepare_sent(session: SessionState, request: Request, statement: Statement) 
     except QueryError as error:
         if session.stale is not None and error.sqlstate in _UNDEFINED:
             session.stale.check_names()
-        if not session.instance.catalog.has_pending_ddl():
+        if not _may_lack_definitions(session):
             raise
     takes_long()
     wait_here(session.instance.catalog.catch_up())  # the client may have seen the definition at another node
     return _prepare_missing(session, request, checked(statement))
+
+
+def _may_lack_definitions(session: SessionState) -> bool:
+    """Whether DDL is pending (rule R9), or may not have waited for this process (rule R8)."""
+    catalog = session.instance.catalog
+    return not catalog.is_in_force() if session.stale is None else catalog.has_pending_ddl()  # it needs no lease
 
 
 def prepare_shared(session: SessionState, request: Request, parsed: Callable[[], Statement]) -> Prepared:
