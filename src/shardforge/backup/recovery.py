@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -37,10 +39,13 @@ UNDER_WAY: Final = 3
 
 _OUTDATED: Final = ("42704", "3D000", "0A000")
 """The errors of `borrowing`."""
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 EVERYTHING: Final = Selection()
 
 _encode = msgspec.msgpack.Encoder().encode
+
+log = logging.getLogger("shardforge.backup")
 
 
 class Restored(NamedTuple):
@@ -101,6 +106,11 @@ async def restore(
         while sending:
             await next_taken()
         gauge.end()
+    except BaseException:  # also Ctrl-C
+        if at is None:
+            moment = _EPOCH + timedelta(microseconds=state.time_us)
+            log.warning("to go on with this restore after a newer backup, add --to %s", moment.isoformat())
+        raise
     finally:
         for _, _, task in sending:
             task.cancel()

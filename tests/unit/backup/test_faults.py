@@ -7,8 +7,10 @@ import os
 import stat
 import tempfile
 from collections.abc import Iterable
+from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -17,6 +19,7 @@ from shardforge.backup.archive import HEADER, Archive, Backup
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
+from shardforge.backup.state import moment_of
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.node import Node
 from tests.asynchronous import given_by
@@ -207,3 +210,21 @@ async def test_the_line_end_of_a_key_file_does_not_matter(tmp_path: Path, made_w
         assert (await Archive.open(place, KEY.strip() + end)).codec.open(sealed, "here") == b"rows"
     with pytest.raises(DatabaseError, match="not the one"):
         await Archive.open(place, KEY[1:])
+
+
+@given_by(at_site)
+async def test_an_interrupted_restore_says_how_to_go_on_after_a_newer_backup(site):
+    await site.back_up()
+    archive, wanted = await site.archive(), Selection("shardforge", "counter", "back")
+    with (
+        patch.object(site.cluster, "begin_restore", wraps=site.cluster.begin_restore) as begun,
+        patch.object(recovery.log, "warning") as warned,
+    ):
+        with patch.object(site.cluster, "write", side_effect=StorageError("cut")), pytest.raises(StorageError):
+            await recovery.restore(site.cluster, archive, wanted=wanted)
+        await site.back_up()
+        moment = await moment_of(archive, datetime.fromisoformat(warned.call_args.args[1]))
+        await recovery.restore(site.cluster, archive, *moment, wanted)
+    [interrupted, again] = [call.args[0] for call in begun.call_args_list]
+    assert again == interrupted
+    assert await run(site.session, "SELECT n FROM back") == [(1,)]
