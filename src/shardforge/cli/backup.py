@@ -119,7 +119,7 @@ def _line(backup: Backup) -> str:
     from shardforge.backup.state import shown
 
     what = "everything" if backup.full else "what has changed"
-    return f"backup {backup.id}: {what}, as of {shown(backup.until)}, {_size(backup.size)} in {backup.seconds:.1f} s"
+    return f"backup {backup.id}: {what}, as of {shown(backup.time_us)}, {_size(backup.size)} in {backup.seconds:.1f} s"
 
 
 # ---- making them ---------------------------------------------------------------------------------
@@ -280,7 +280,8 @@ def verify(
         if whole and trial:
             from shardforge.cli.trial import trial_restore
 
-            until = next(one.until for one in await archive.backups() if one.id == found[-1].backup)
+            backups, newest = await archive.backups(), found[-1].backup
+            until = next((one.until for one in backups if one.stands_for(newest)), None)  # it may be merged by now
             for line in await _with_progress("restore", lambda progress: trial_restore(archive, until, progress)):
                 typer.echo(line)
         return whole

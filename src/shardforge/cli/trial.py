@@ -20,7 +20,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.txn.coordinator import Isolation
 
 
-async def trial_restore(archive: Archive, at: Timestamp, progress: Callable[[int, int], None]) -> list[str]:
+async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callable[[int, int], None]) -> list[str]:
     """A summary of the restored data, a line a database. Raises StorageError XX001 when an index lacks entries."""
     defaults = Config()
     with tempfile.TemporaryDirectory(prefix="shardforge-trial-") as folder:
