@@ -15,7 +15,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.standby import applying, conflicts
 from shardforge.backup.standby.record import Record, ask_promotion, begin_following, read_record, wait_for_promotion
-from shardforge.errors import DatabaseError, NetworkError
+from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.sim.clients import rows_of
 from shardforge.sim.cluster import SimNode, end_all
 from shardforge.sim.run import play, simulate
@@ -195,6 +195,26 @@ async def test_a_damaged_backup_is_told_and_a_silent_place_holds_up_no_promotion
     pair.archive.place.names = lambda *_: asyncio.Event().wait()
     assert "does not answer" in (await pair.promote()).error
     assert await rows_of(pair.standby, "SELECT n FROM t") == [(1,)]
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_promotion_to_a_moment_ends_at_no_earlier_one(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
+    oracle = pair.first.coordinator.oracle
+    await pair.run("INSERT INTO t VALUES (2)")
+    moment_us = oracle.timeline.time_of(await oracle.next())
+    with pytest.raises(DatabaseError, match="shows no backup up to"):
+        await pair.promote(moment_us)
+    with patch.object(pair.archive.place, "names", side_effect=StorageError("away")):
+        with pytest.raises(DatabaseError, match="away"):
+            await pair.promote(moment_us)
+        await pair.follow(delay_seconds=3600)
+    await pair.run("INSERT INTO t VALUES (3)")
+    await pair.back_up()
+    assert (await pair.promote(moment_us)).applied_us == moment_us
+    assert await rows_of(pair.standby, "SELECT n FROM t ORDER BY n") == [(1,), (2,)]
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from shardforge.backup.archive import Archive, Backup, Survey, chain, id_of
 from shardforge.backup.standby.applying import Applier, sequence_positions
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.source import SILENCE_SECONDS, OpenFollowed, SourceError, watched
-from shardforge.backup.standby.steps import followed_line, next_step
+from shardforge.backup.standby.steps import followed_line, is_at_its_goal, next_step
 from shardforge.backup.state import State, Versions, shown
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, TransactionError
@@ -109,7 +109,9 @@ class Follower:
             self._failing_ns = None
             return True
         hindrance = _hindrance(survey, line, record)
-        if record.promoting:
+        if record.promoting and not is_at_its_goal(line, record):
+            await self._give_up(record, hindrance or "there is no backup of that moment")
+        elif record.promoting:
             await self._promote(record, await _later_positions(archive, survey, line, record), hindrance)
         else:
             await self._note_error(record, hindrance)
@@ -127,18 +129,22 @@ class Follower:
             if self._failing_ns is None:  # one failure may mean that the backup was merged while it was read
                 self._failing_ns = began_ns
             elif self._instance.clock.monotonic_ns() - self._failing_ns >= SILENCE_SECONDS * 1e9:
-                await self._promote(record, {}, error.message)
+                if is_at_its_goal([], record):
+                    await self._promote(record, {}, error.message)
+                else:
+                    await self._give_up(record, error.message)
                 return
         if record.promoting and not record.applied and error.sqlstate == "55000":  # the cluster is not empty
-            await self._promote(record, {}, error.message)
+            await self._give_up(record, error.message)
         else:
             await self._note_error(record, error.message)
 
+    async def _give_up(self, record: Record, error: str) -> None:
+        """End a promotion without effect. The standby goes on following, so it can be asked for again."""
+        log.warning("the standby is not promoted: %s", error)
+        await self._note(record, partial(replace, promoting=False, promote_to_us=0, error=error))
+
     async def _promote(self, record: Record, positions: Versions, error: str) -> None:
-        if not record.applied:
-            reason = error or "there is no backup of that moment or an earlier one"
-            await self._note(record, partial(replace, promoting=False, promote_to_us=0, error=reason))
-            return
         await self._forget()
         await self._coordinator.membership.calls.everywhere(FORGET, None)
         await self._applier.promote(record, positions, error)

@@ -72,6 +72,17 @@ def next_step(backups: Sequence[Backup], record: Record, now_us: int) -> Step | 
     return None if is_short and not record.promoting else step
 
 
+def is_at_its_goal(backups: Sequence[Backup], record: Record) -> bool:
+    """Whether a promotion may end where the standby is. One that names a moment ends at no earlier one."""
+    wanted_us = record.promote_to_us
+    if record.applied_us >= wanted_us:
+        return bool(record.applied)
+    # If the first cluster's clock has jumped, no timestamp may have just that time.
+    return any(
+        backup.time_us >= wanted_us and 0 < _last_moment(backup, wanted_us) <= record.applied for backup in backups
+    )
+
+
 def _has_up_to(backup: Backup, moment: Timestamp, last: Timestamp) -> bool:
     return 0 < moment <= last and backup.has(moment)
 

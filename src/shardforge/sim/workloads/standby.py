@@ -186,8 +186,8 @@ class Standby:
     async def _choose_moment(self, random: Random) -> None:
         """The operator wants all backups, or a moment inside the last one that has appeared."""
         if self._wanted_us is None:
-            before, last = self._first.backups[self._shown - 2 : self._shown]
-            self._wanted_us = random.choice((0, random.randint(before.time_us, last.time_us)))
+            last = self._first.backups[self._shown - 1]
+            self._wanted_us = random.choice((0, random.randint(timeline_of([last]).time_of(last.since), last.time_us)))
         while self._shown < BACKUPS and not self._wanted_us:
             await self._show_next()
 
