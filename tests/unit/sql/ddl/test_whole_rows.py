@@ -79,3 +79,19 @@ async def test_an_inherited_check_sees_the_row_of_the_parent() -> None:
         await run_script(session, "INSERT INTO child (id, w) VALUES (1, 2); UPDATE t SET id = 2")
         assert (await failure(session, "UPDATE grandchild SET z = NULL")).sqlstate == "23514"
         await run_script(session, "ALTER TABLE t DROP z; INSERT INTO grandchild (id, w) VALUES (1, 2)")
+
+
+async def test_a_stored_row_has_nulls_for_the_columns_that_its_table_gains() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        for text in (
+            "CREATE TABLE t (id int, v text); CREATE VIEW one AS SELECT ROW(1, 'a')::t AS r",
+            "CREATE FUNCTION f(t) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1.id; END'",
+            "CREATE UNIQUE INDEX ON t (f(t)); INSERT INTO t VALUES (1, 'a')",
+            "ALTER TABLE t ADD z int; INSERT INTO t VALUES (2, 'b', 3); ALTER TABLE t RENAME v TO w",
+        ):
+            await run_script(session, text)
+        assert (await failure(session, "INSERT INTO t VALUES (1, 'c', 4)")).sqlstate == "23505"
+        assert await run(session, "SELECT r::text FROM one") == [("(1,a,)",)]
+        assert (await failure(session, "SELECT ROW(1, 'a')::t")).sqlstate == "42846"
+        assert (await failure(session, "CREATE VIEW two AS SELECT ROW(1, 'a')::t")).sqlstate == "42846"

@@ -277,8 +277,11 @@ def _record_to_row(
     columns = [c for c in relation.columns if not c.dropped and not c.hidden] if relation else []
     if not isinstance(expression, RowExpr) or relation is None:
         raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)
-    if len(expression.args) != len(columns):
-        many = len(expression.args) > len(columns)
+    given = expression.args
+    if scope.shared.silent:  # the type may have gained columns since this text was stored
+        given += tuple([Const(None, column.type_oid, column.typmod) for column in columns[len(given) :]])
+    if len(given) != len(columns):
+        many = len(given) > len(columns)
         raise scope.shared.error(
             f"cannot cast type record to {type_name(scope, target)}",
             "42846",
@@ -286,7 +289,7 @@ def _record_to_row(
             detail="Input has too many columns." if many else "Input has too few columns.",
         )
     args = []
-    for number, (arg, column) in enumerate(zip(expression.args, columns, strict=True), 1):
+    for number, (arg, column) in enumerate(zip(given, columns, strict=True), 1):
         made = coerce_to_target(scope, arg, column.type_oid, column.typmod, context, location)
         if made is None:
             raise scope.shared.error(
