@@ -4,31 +4,40 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from shardforge.config import Config
 from shardforge.config.live import ClusterRole
-from shardforge.shard.calls.messages import ChangeRow, OnePhaseCommit, Prewrite
+from shardforge.errors import StorageError, TransactionError
+from shardforge.shard.calls.messages import ChangeRow, OnePhaseCommit, Order, Prewrite, Stream
+from shardforge.shard.state.command import Piece
 from shardforge.sql.catalog.sharing import reserves
+from shardforge.sql.copy import bulk
 from shardforge.sql.session.cluster import system_settings
 from shardforge.txn.commit import CommitProcess
-from shardforge.txn.coordinator import Transaction
+from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.write_gate import WriteGate
+from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
 from tests.sim.commits.lone_scenes import ADD, warm_up
 from tests.sim.mutation import mutated
-from tests.sim.scenes import Held, SceneClient
+from tests.sim.scenes import Cluster, Held, SceneClient, run_scene, until
+from tests.sim.test_first_copy import has_copied
+from tests.unit.sql.bulk.test_copy import copied
 
 MODES = "SELECT pg_is_in_recovery(), current_setting('in_hot_standby'), current_setting('transaction_read_only')"
 
 
-def become(s: Stage, role: ClusterRole) -> asyncio.Task[Any]:
+def become(cluster: Cluster, role: ClusterRole) -> asyncio.Task[Any]:
     async def choose(_transaction: Transaction, _role: ClusterRole) -> ClusterRole:
         return role
 
-    return s.cluster[1].begin(system_settings.change_role(s.cluster[1].instance, choose))
+    return cluster[1].begin(system_settings.change_role(cluster[1].instance, choose))
 
 
 async def expect_all_before(s: Stage, stopped: int) -> None:
@@ -46,7 +55,7 @@ async def expect_all_before(s: Stage, stopped: int) -> None:
 async def stop_around(s: Stage, held: Held, work: asyncio.Future[Any]) -> None:
     """Stop the writes while a commit is held back, which then goes on."""
     await held.caught()
-    stopping = become(s, ClusterRole.DEMOTED)
+    stopping = become(s.cluster, ClusterRole.DEMOTED)
     await asyncio.wait([stopping], timeout=0.3)
     held.release()
     await work
@@ -73,7 +82,7 @@ async def an_open_transaction_holds_the_row_of_a_lone_change(s: Stage) -> None:
     await s.other.run("BEGIN", add(s.a))
     change = asyncio.ensure_future(outcome_of_lone_change(s.client, s.a))
     await moment()
-    stopping = become(s, ClusterRole.DEMOTED)
+    stopping = become(s.cluster, ClusterRole.DEMOTED)
     await asyncio.wait([stopping], timeout=3)
     assert stopping.done(), "an idle transaction keeps the writes from stopping"
     assert await change == "25006"
@@ -85,7 +94,7 @@ async def a_process_is_paused_amid_its_commit(s: Stage) -> None:
     held = s.hold(OnePhaseCommit, count=None)
     outcome = await s.start(held, "BEGIN", add(s.a), "COMMIT")
     s.cluster.pause(CLIENT)
-    stopped = await become(s, ClusterRole.DEMOTED)
+    stopped = await become(s.cluster, ClusterRole.DEMOTED)
     held.release()
     s.cluster.resume(CLIENT)
     assert await outcome != "ok"
@@ -95,7 +104,7 @@ async def a_process_is_paused_amid_its_commit(s: Stage) -> None:
 async def a_process_is_cut_off_and_comes_back(s: Stage) -> None:
     await s.client.run("BEGIN", add(s.a))
     s.cluster.cut(CLIENT, 1, 2, 3)
-    stopped = await become(s, ClusterRole.DEMOTED)
+    stopped = await become(s.cluster, ClusterRole.DEMOTED)
     s.cluster.heal()
     assert await s.client.outcome("COMMIT") != "ok"
     await s.cluster.crash(CLIENT)
@@ -106,13 +115,13 @@ async def a_process_is_cut_off_and_comes_back(s: Stage) -> None:
 
 async def an_open_transaction_sets_a_sequence(s: Stage) -> None:
     await s.client.run("CREATE SEQUENCE numbers", "BEGIN", read(s.a))
-    await become(s, ClusterRole.DEMOTED)
+    await become(s.cluster, ClusterRole.DEMOTED)
     assert await s.client.outcome("SELECT setval('numbers', 7)") == "25006"
 
 
 async def sessions_follow_the_role(s: Stage) -> None:
     await s.client.run("CREATE SEQUENCE numbers", "CREATE TEMP TABLE own (n int)", add(s.a, 0))
-    await become(s, ClusterRole.STANDBY)
+    await become(s.cluster, ClusterRole.STANDBY)
     for client in (s.client, await s.cluster.session(2)):
         assert await client.rows(MODES) == [(True, "on", "on")]
         assert await client.outcome("BEGIN READ WRITE") == "0A000"
@@ -133,7 +142,7 @@ async def sessions_follow_the_role(s: Stage) -> None:
         assert await s.client.outcome(write) == "25006", write
     await s.client.run("ALTER SYSTEM SET statement_timeout = '1min'", read(s.a))
     assert await s.client.outcome(add(s.a)) == "25006"
-    await become(s, ClusterRole.PRIMARY)
+    await become(s.cluster, ClusterRole.PRIMARY)
     assert await s.client.rows(MODES) == [(False, "off", "off")]
     await s.client.run(add(s.a))
     await s.expect(1, s.a)
@@ -170,3 +179,90 @@ def test_a_read_only_cluster_commits_nothing_for_clients(scene: Scene) -> None:
 @pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
 def test_a_leaking_gate_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
     assert_fails(scene, mutated(function, old, new))
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("is_committing", [False, True])
+def test_a_bulk_load_ends_before_the_writes_stop_or_not_at_all(is_committing: bool, monkeypatch: Any) -> None:
+    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(bulk, "BLOCK_BYTES", 100)
+    lines = "".join(f"{row}\t0\n" for row in range(60))
+
+    async def scene(cluster: Cluster) -> None:
+        await cluster.lead(1, 2)
+        s = Stage(cluster, await cluster.session(CLIENT), await cluster.session(1))
+        await s.other.run("CREATE TABLE t (id int PRIMARY KEY, n int)", "INSERT INTO t VALUES (-1)")
+        loading = cluster[CLIENT].begin(copied(cluster.direct(CLIENT), "COPY t FROM STDIN", lines, 60))
+        if is_committing:  # its files are under way, with a timestamp that it has reserved
+            await stop_around(s, s.hold(Order, when=lambda parcel: isinstance(parcel.call.command, Piece)), loading)
+        else:
+            with pytest.raises(TransactionError, match="read-only"):
+                await stop_around(s, s.hold(Stream), loading)
+        assert await s.other.value("SELECT count(*) FROM t") == (61 if is_committing else 1)
+
+    def streaming(config: Config) -> Config:
+        return replace(config, sql=replace(config.sql, transaction_stream_size=1))
+
+    run_scene(scene, nodes=4, configure=streaming)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("version", "role", "meanwhile", "afterwards"),
+    [
+        (NEWEST, ClusterRole.DEMOTED, "25006", "25006"),
+        (NEWEST, ClusterRole.PRIMARY, "25006", "ok"),
+        (OLDEST, ClusterRole.PRIMARY, "ok", "ok"),
+    ],
+)
+def test_a_process_that_cannot_read_its_role_tries_again_and_takes_no_write_in_doubt(
+    version: ClusterVersion, role: ClusterRole, meanwhile: str, afterwards: str
+) -> None:
+    read_latest = Coordinator.read_latest
+
+    async def damaged(coordinator: Coordinator, key: bytes) -> bytes | None:
+        if key == system_settings._ROW:
+            raise StorageError("data is damaged", "XX001")
+        return await read_latest(coordinator, key)
+
+    async def scene(cluster: Cluster) -> None:
+        node = cluster[1]
+        await (await cluster.session(1)).run("CREATE TABLE t (n int)", "ALTER SYSTEM SET max_connections = 7")
+        if role is not ClusterRole.PRIMARY:
+            await become(cluster, role)
+        with patch.object(Coordinator, "read_latest", damaged):
+            await cluster.restart(1)
+            await asyncio.sleep(1)
+            client = await cluster.session(1)
+            assert node.host.gate.version is version
+            assert await client.outcome("INSERT INTO t VALUES (1)") == meanwhile
+        await until(lambda: node.instance.live.altered)
+        assert await client.outcome("INSERT INTO t VALUES (1)") == afterwards
+
+    def held_back(config: Config) -> Config:
+        return replace(config, cluster=replace(config.cluster, hold_version=True))
+
+    run_scene(scene, nodes=1, shards=1, version=version, configure=held_back)
+
+
+@pytest.mark.slow
+def test_the_subscriptions_of_a_demoted_cluster_rest_and_go_on_afterwards() -> None:
+    async def scene(cluster: Cluster) -> None:
+        source = await cluster.session(1)
+        await source.run("CREATE DATABASE mirror", "CREATE TABLE t (n int)", "CREATE PUBLICATION p FOR TABLE t")
+        mirror = await cluster.session(1, database="mirror")
+        await mirror.run("CREATE TABLE t (n int)", "CREATE SUBSCRIPTION s CONNECTION 'shardforge' PUBLICATION p")
+        await has_copied(mirror, 1)
+        await mirror.run("ALTER SUBSCRIPTION s DISABLE")
+        await source.run("INSERT INTO t VALUES (1)")
+        await mirror.run("ALTER SUBSCRIPTION s ENABLE")
+        await become(cluster, ClusterRole.DEMOTED)
+        await cluster.restart(1)
+        await asyncio.sleep(3)
+        mirror = await cluster.session(1, database="mirror")
+        assert (await mirror.rows("TABLE t"), cluster[1].instance.attempts) == ([], {})
+        await become(cluster, ClusterRole.PRIMARY)
+        await asyncio.sleep(3)
+        assert await mirror.rows("TABLE t") == [(1,)]
+
+    run_scene(scene, nodes=1, shards=1)

@@ -102,6 +102,8 @@ class Instance:
     """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""
     knows_role: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when this process has read the cluster's role. Nothing may be written for clients before."""
+    rereading: asyncio.Task[None] | None = None
+    """Reads the settings of ALTER SYSTEM and the role again, after their row was damaged."""
     replayed_us: Callable[[], Awaitable[int]] | None = None
     """Set by the node: the time up to which a standby cluster has the commits of the one that it follows, or 0."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)

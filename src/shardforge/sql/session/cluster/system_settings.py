@@ -2,7 +2,7 @@
 
 A process reads the row when it has joined the roster, and when it is told to. It also does when the roster has changed,
 because whoever wrote the row may have died before it told anybody.
-A process shuts its `WriteGate` when it reads a role that takes no writes.
+A process shuts its `WriteGate` when it reads a role that takes no writes, and while it cannot learn its role.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from shardforge.config.live import ClusterRole
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import DatabaseError, StorageError
-from shardforge.ids import INFINITY, Timestamp
+from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.rpc.questions import Question
 from shardforge.sql.session.instance import Instance
@@ -30,6 +30,7 @@ _ROW: Final = meta_key("cluster", "settings")
 _ALTERED: Final = Method("settings.altered", NOTHING, NOTHING)
 _ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING, since=ClusterVersion.V0_5)
 _AGAIN_SECONDS: Final = 0.5
+_AGAIN_SECONDS_MAX: Final = 8.0
 _HINTS: Final = {
     ClusterRole.STANDBY: "This cluster is a standby. Write to the cluster that it follows.",
     ClusterRole.DEMOTED: "This cluster was demoted. Write to the cluster that has taken its place.",
@@ -51,7 +52,36 @@ async def read_settings(instance: Instance) -> None:
         await _read(instance)
     except StorageError as error:  # what is left of a damaged catalog must stay readable
         log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
-    instance.knows_role.set()
+        _do_without(instance, error)
+
+
+def _do_without(instance: Instance, error: StorageError) -> None:
+    """Go on without the row until it can be read. Only a process that knows its role takes writes meanwhile."""
+    coordinator = instance.store.coordinator
+    if instance.is_stale or META_SHARD in coordinator.frozen:  # these refuse all writes themselves
+        return
+    if not coordinator.client.host.gate.allows(ClusterVersion.V0_5):  # such a cluster can only be a primary
+        instance.knows_role.set()
+    if not instance.knows_role.is_set():
+        hint = f"This node cannot read whether its cluster takes writes: {error.message}. {error.hint}"
+        coordinator.write_gate.shut(hint.rstrip())
+    if instance.rereading is not None:
+        instance.rereading.cancel()
+    instance.rereading = instance.spawn(_read_later(instance))
+
+
+async def _read_later(instance: Instance) -> None:
+    pause = _AGAIN_SECONDS
+    while True:
+        await instance.clock.sleep(pause)
+        try:
+            await _read(instance)
+        except DatabaseError as error:
+            log.debug("the settings of ALTER SYSTEM are not read yet: %s", error)
+            pause = min(2 * pause, _AGAIN_SECONDS_MAX)
+        else:
+            log.info("the settings of ALTER SYSTEM can be read again")
+            return
 
 
 async def _read(instance: Instance) -> None:
@@ -64,6 +94,7 @@ async def _read(instance: Instance) -> None:
         coordinator.write_gate.open()
     else:
         coordinator.write_gate.shut(_HINTS[live.role])
+    instance.knows_role.set()
 
 
 def keep_settings_current(instance: Instance, membership: Membership) -> None:
@@ -133,14 +164,23 @@ async def change_role(
     try:
         await transact(coordinator, write)
     finally:  # a commit that has failed may have happened all the same
-        await _read(instance)
+        await _read_new_role(instance)
         await membership.calls.everywhere(_ROLE_CHANGED, None)
     await coordinator.write_gate.drained()
     return await coordinator.oracle.reach(INFINITY)  # a load may have reserved a timestamp of the future
 
 
+async def _read_new_role(instance: Instance) -> None:
+    try:
+        await _read(instance)
+    except StorageError as error:
+        instance.knows_role.clear()
+        _do_without(instance, error)
+        raise
+
+
 async def _take_role(instance: Instance) -> None:
-    await _read(instance)
+    await _read_new_role(instance)
     await instance.store.coordinator.write_gate.drained()
 
 
