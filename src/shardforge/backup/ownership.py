@@ -9,7 +9,7 @@ A place of an earlier release has no claim, and belongs to the cluster that writ
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import count
 from typing import Final
 
@@ -18,6 +18,7 @@ import msgspec
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import DELETIONS_SECONDS, Held
 from shardforge.errors import QueryError
+from shardforge.ids import Timestamp
 
 _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
 """A cluster knows its newest backup for this many timestamps at least, even while they advance slower than time."""
@@ -50,7 +51,7 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
     """
     claims, owner = await _owner(archive, backups)
     if take_over:
-        _check_order(backups, held)
+        _check_order(backups, held.timestamp)
     elif owner and not _is(owner, backups, held):
         raise ForeignPlaceError(f"the place holds the backups of another cluster, {owner}")
     elif _has_twin(backups, held):
@@ -61,10 +62,35 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
         return claims
     if owner and not held.cluster and not take_over:
         return claims
-    await archive.write(_name(claims + 1), Claim(held.cluster), once=True)
-    if await archive.document(_name(claims + 1), Claim) != Claim(held.cluster):
-        raise ForeignPlaceError("another cluster has just taken the place")
+    await _write_claim(archive, claims + 1, held.cluster)
     return claims + 1
+
+
+async def inherit(
+    archive: Archive, backups: Sequence[Backup], cluster: str, now: Timestamp, predecessors: Collection[str]
+) -> None:
+    """Let a cluster claim a place that one of its predecessors has, without a backup. `now` is by its own clock.
+
+    Raises: ForeignPlaceError if a third cluster has the place.
+    """
+    claims, owner = await _owner(archive, backups)
+    if claims and owner == cluster:
+        return
+    if owner not in ("", cluster, *predecessors):
+        raise ForeignPlaceError(f"the place has gone to a cluster that this one has not followed, {owner}")
+    _check_order(backups, now)
+    await _write_claim(archive, claims + 1, cluster)
+
+
+async def _write_claim(archive: Archive, number: int, cluster: str) -> None:
+    await archive.write(_name(number), Claim(cluster), once=True)
+    if await archive.document(_name(number), Claim) != Claim(cluster):
+        raise ForeignPlaceError("another cluster has just taken the place")
+
+
+async def owner_of(archive: Archive) -> str:
+    """The cluster that has a place; empty if none is named there."""
+    return (await _owner(archive, ()))[1] or (await _owner(archive, await archive.backups()))[1]
 
 
 async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
@@ -100,9 +126,9 @@ def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
     return any(backup.cluster and backup.cluster == held.cluster and backup.until > recent for backup in backups)
 
 
-def _check_order(backups: Sequence[Backup], held: Held) -> None:
+def _check_order(backups: Sequence[Backup], now: Timestamp) -> None:
     """A restore takes the backup with the latest timestamp, which has to be one of the new owner."""
-    if backups and backups[-1].until >= held.timestamp:
+    if backups and backups[-1].until >= now:
         message = f"backup {backups[-1].id} is newer than the present by this cluster's clock"
         raise QueryError(message, "55000", hint="Set the clocks right, or choose another place.")
 

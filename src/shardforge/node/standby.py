@@ -6,8 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from shardforge.backup.standby import roles
-from shardforge.backup.standby.record import RECORD_KEY, Record, read_record, record_in
+from msgspec.structs import replace
+
+from shardforge.backup.standby.record import CALLED_OFF, PROMOTED_KEY, RECORD_KEY, Record, read_record, record_in
+from shardforge.backup.standby.roles import Roles
+from shardforge.backup.standby.source import open_source
 from shardforge.config.live import ClusterRole, LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import NOTHING, Calls, Method
@@ -16,14 +19,17 @@ from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
+    from shardforge.storage.newest_cache import Entry
 
 T = TypeVar("T")
 
 FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING, since=ClusterVersion.V0_5)
-PROMOTE: Final = Method("standby.promote", int, tuple[int, str], since=ClusterVersion.V0_5)
+PROMOTE: Final = Method("standby.promote", tuple[int, bool, bool], tuple[int, str], since=ClusterVersion.V0_5)
 TAKE_OVER: Final = Method("standby.take_over", NOTHING, str, since=ClusterVersion.V0_5)
-DEMOTE: Final = Method("standby.demote", NOTHING, int, since=ClusterVersion.V0_5)
+DEMOTE: Final = Method("standby.demote", bool, int, since=ClusterVersion.V0_5)
 METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE)
+_HALF_PROMOTED: Final = "its promotion has not ended: run `shardforge standby promote` again"
+_HALF_FOLLOWING: Final = "it follows no place: run `shardforge standby follow` again, or `shardforge standby promote`"
 
 
 class StandbyOperations:
@@ -34,12 +40,16 @@ class StandbyOperations:
         self._instance = instance
         self._record: Record | None = None
         """The record as it was last seen. It cannot be read at once while a backup is committed."""
-        calls.answer(FOLLOW, lambda asked: self._carry_out(lambda instance: roles.follow(instance, *asked)))
-        calls.answer(PROMOTE, lambda to_us: self._carry_out(lambda instance: roles.promote(instance, to_us)))
-        calls.answer(TAKE_OVER, lambda _: self._carry_out(roles.take_over))
-        calls.answer(DEMOTE, lambda _: self._carry_out(roles.demote))
+        calls.answer(FOLLOW, lambda asked: self._carry_out(lambda roles: roles.follow(*asked)))
+        calls.answer(PROMOTE, self._on_promote)
+        calls.answer(TAKE_OVER, lambda _: self._carry_out(Roles.take_over))
+        calls.answer(DEMOTE, lambda back_up: self._carry_out(lambda roles: roles.demote(back_up=back_up)))
 
-    async def _carry_out(self, change: Callable[[Instance], Awaitable[T]]) -> T:
+    async def _on_promote(self, asked: tuple[int, bool, bool]) -> tuple[int, str]:
+        to_us, now, force = asked
+        return await self._carry_out(lambda roles: roles.promote(to_us, now=now, force=force))
+
+    async def _carry_out(self, change: Callable[[Roles], Awaitable[T]]) -> T:
         """Take a change to its end although the caller leaves. Raises: 57P03 if the incarnation ends first."""
         instance = self._instance()
         if instance is None:
@@ -49,7 +59,7 @@ class StandbyOperations:
 
         async def work(instance: Instance) -> None:
             try:
-                results.append(await change(instance))
+                results.append(await change(Roles(instance, open_source)))
             except DatabaseError as error:
                 failures.append(error)
 
@@ -81,16 +91,25 @@ class StandbyOperations:
         if coordinator.router.shard_of(RECORD_KEY).local is None:
             self._record = None
         elif (newest := coordinator.try_newest(RECORD_KEY)) is not None:
-            self._record = record_in(newest[1])
+            self._record = record_in(newest[1]) or _halfway(coordinator.try_newest(PROMOTED_KEY))
         return None if self._record is None else _described(self._record, instance.clock.wall_us())
 
 
+def _halfway(promoted: Entry | None) -> Record:
+    """What to tell of a standby without a record. A command is between two steps, and only an operator repeats it."""
+    last = None if promoted is None else record_in(promoted[1])
+    if last is None or last == CALLED_OFF:
+        return Record("", error=_HALF_FOLLOWING)
+    return replace(last, error=_HALF_PROMOTED)
+
+
 def _described(record: Record, now_us: int) -> dict[str, Any]:
+    since_us = record.applied_us or record.begun_us  # a first backup that never lands must raise the alert too
     return {
-        "place": record.place,
+        "place": record.place or None,
         "moment_us": record.applied_us or None,
         "newest_backup_us": record.newest_us or None,
-        "behind_seconds": round(max(0, now_us - record.applied_us) / 1e6, 1) if record.applied_us else None,
+        "behind_seconds": round(max(0, now_us - since_us) / 1e6, 1) if since_us else None,
         "delay_seconds": record.delay_seconds,
         "promoting": record.promoting,
         "failing": bool(record.error),

@@ -1,7 +1,7 @@
 """What a standby follows and how far it is. Any process reads and begins it, and the controller's follower moves it.
 
     s standby record      there while the cluster is a standby
-    s standby promoted    the last record, from the promotion on
+    s standby promoted    the last record, from a promotion until the cluster is demoted or follows again
 
 Whoever changes a row locks the record first. The record moves in the transaction that applies a backup.
 """
@@ -21,7 +21,6 @@ from shardforge.ids import Timestamp
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.store import CatalogStore
@@ -55,7 +54,12 @@ class Record(msgspec.Struct, frozen=True):
     """The moment whose rows are landed ahead of the first commit."""
     position: bytes = b""
     """The key up to which they are there."""
+    begun_us: int = 0
+    """When the cluster began to follow, by its own clock."""
 
+
+CALLED_OFF: Final = Record("")
+"""Stands for the last record where a promotion has only allowed writes again, so that it can be asked for twice."""
 
 _decoder: Final = msgspec.msgpack.Decoder(Record)
 
@@ -68,6 +72,11 @@ def record_in(stored: bytes | None) -> Record | None:
 async def read_record(coordinator: Coordinator) -> Record | None:
     """The record; None: the cluster is no standby. Raises DatabaseError."""
     return record_in(await coordinator.read_latest(RECORD_KEY))
+
+
+async def read_promoted(coordinator: Coordinator) -> Record | None:
+    """The last record; None: the cluster was not promoted. Raises DatabaseError."""
+    return record_in(await coordinator.read_latest(PROMOTED_KEY))
 
 
 async def locked_record(transaction: Transaction) -> Record | None:
@@ -85,32 +94,34 @@ async def end_record(transaction: Transaction, record: Record) -> None:
     await put_locked(transaction, {RECORD_KEY: None, PROMOTED_KEY: msgspec.msgpack.encode(record)})
 
 
+async def write_promoted(transaction: Transaction, last: Record | None) -> None:
+    """Replace or remove the last record, after `locked_record`."""
+    await put_locked(transaction, {PROMOTED_KEY: None if last is None else msgspec.msgpack.encode(last)})
+
+
 async def begin_following(instance: Instance, place: str, key_file: str = "", delay_seconds: float = 0.0) -> Record:
     """Make an empty cluster a standby. A standby of that place takes the new key file and delay.
 
-    Raises: QueryError 55000 if the cluster is not empty, follows another place, or is not upgraded yet.
+    Raises: QueryError 55000 if the cluster is not empty, follows another place, or is being promoted.
     """
-    coordinator = instance.store.coordinator
-    if not coordinator.client.host.gate.allows(ClusterVersion.V0_5):
-        hint = "Upgrade all nodes first."
-        raise QueryError(f"a standby needs cluster version {ClusterVersion.V0_5.label}", "55000", hint=hint)
 
     async def begin(transaction: Transaction) -> Record:
         record = await locked_record(transaction)
         if record is None:
             await instance.catalog.catch_up()
             check_empty(instance.catalog)
-            await put_locked(transaction, {PROMOTED_KEY: None})
+            await write_promoted(transaction, None)
         elif record.promoting:
             raise QueryError("this standby is being promoted", "55000")
         elif record.place != place and (record.applied or record.landing):
             raise QueryError("this cluster is the standby of another place", "55000")
-        known = record if record is not None and record.place == place else Record(place)
-        record = replace(known, key_file=key_file, delay_seconds=delay_seconds)
+        if record is None or record.place != place:
+            record = Record(place, begun_us=instance.clock.wall_us())
+        record = replace(record, key_file=key_file, delay_seconds=delay_seconds)
         write_record(transaction, record)
         return record
 
-    return await transact(coordinator, begin)
+    return await transact(instance.store.coordinator, begin)
 
 
 def check_empty(catalog: CatalogStore) -> None:
@@ -121,20 +132,29 @@ def check_empty(catalog: CatalogStore) -> None:
             raise QueryError(message, "55000", hint="Start a new cluster.")
 
 
-async def ask_promotion(coordinator: Coordinator, to_us: int = 0) -> None:
-    """Have the standby apply what there is up to a time, or all of it, and end. It may be asked again.
+async def ask_promotion(coordinator: Coordinator, to_us: int = 0, *, now: bool = False) -> None:
+    """Have the standby apply what there is up to a time, or all of it, or `now` nothing more, and end.
 
-    Raises: QueryError 55000 if the cluster is no standby, 22023 if it has passed that time.
+    It may be asked again, and does nothing where the record has ended.
+    Raises: QueryError 22023 if the standby has passed that time, 55000 for `now` if it shows nothing yet.
     """
 
     async def ask(transaction: Transaction) -> None:
         record = await locked_record(transaction)
         if record is None:
-            raise _no_standby()
+            return
+        if now and not record.applied:
+            hint = "Leave out --now to wait for it."
+            raise QueryError("the standby has not applied its first backup yet", "55000", hint=hint)
         if 0 < to_us < record.applied_us:
             message = f"the standby has passed that moment: it has the commits up to {shown(record.applied_us)}"
-            raise QueryError(message, "22023", hint="Restore the backups into another cluster.")
-        write_record(transaction, replace(record, promoting=True, promote_to_us=to_us, error=""))
+            hint = (
+                "If the first cluster has been demoted since that moment, later backups have no other commits:"
+                " leave out --to. To go back to an earlier state, restore the backups into another cluster."
+            )
+            raise QueryError(message, "22023", hint=hint)
+        wanted_us = record.applied_us if now else to_us
+        write_record(transaction, replace(record, promoting=True, promote_to_us=wanted_us, error=""))
 
     await transact(coordinator, ask)
 
@@ -142,18 +162,18 @@ async def ask_promotion(coordinator: Coordinator, to_us: int = 0) -> None:
 async def wait_for_promotion(instance: Instance) -> Record:
     """Return the last record when the promotion has ended. Its `applied_us` is the moment that the cluster has.
 
-    Raises: QueryError 55000 if the promotion was given up. The cluster is still a standby then.
+    Raises: QueryError 55000 if the cluster is no standby, or the promotion was given up. It goes on following then.
     """
     coordinator = instance.store.coordinator
     while (record := await patient(lambda: read_record(coordinator))) is not None:
         if not record.promoting:
-            raise QueryError(f"the standby is not promoted: {record.error or 'nobody has asked for that'}", "55000")
+            hint = "It goes on following, and can be promoted again."
+            if record.applied:
+                hint += f" With --now it takes writes as it is, with the commits up to {shown(record.applied_us)}."
+            reason = record.error or "the promotion was given up"
+            raise QueryError(f"the standby is not promoted: {reason}", "55000", hint=hint)
         await instance.clock.sleep(_LOOK_SECONDS)
-    last = record_in(await patient(lambda: coordinator.read_latest(PROMOTED_KEY)))
+    last = await patient(lambda: read_promoted(coordinator))
     if last is None:
-        raise _no_standby()
+        raise QueryError("this cluster is no standby", "55000")
     return last
-
-
-def _no_standby() -> QueryError:
-    return QueryError("this cluster is no standby", "55000")
