@@ -10,17 +10,18 @@
 
 No manifest is ever changed. A merged backup supersedes those whose moments it has, and a survey leaves them out.
 A backup without a manifest is none: whoever makes the next one goes on with it, or removes it. A backup whose
-manifest is damaged is left out, with a warning, and so are those that continue it.
+manifest is damaged, or that lacks a file, is left out with a warning, and so are those that continue it.
+
+A full backup may be made beside the incremental ones. Once it is finished, the one that spans its moment continues it,
+whatever base its manifest names. So the chain of changes has no hole, and the backups before the full one can go.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 import secrets
 from asyncio import gather, to_thread
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -31,7 +32,8 @@ from msgspec.structs import replace
 
 from shardforge.backup import blocks
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
-from shardforge.backup.place import Place
+from shardforge.backup.listing import Listing, Names, Scope, by_folder
+from shardforge.backup.place import NoPlaceError, Place
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Segment, Timeline
@@ -39,9 +41,9 @@ from shardforge.txn.feeds.history import Wanted
 
 FORMAT: Final = 1
 HEADER: Final = "shardforge-backup.json"
-_FOLDER: Final = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)/(\w+)(\.sfb)?$")
-MERGED_FOLDER: Final = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)/merged-(\d\d)-\w+-\1(?=/)")
-"""The beginning of the names of a merged backup's files, with its id and its level."""
+RELIST_SECONDS: Final = 600
+"""The whole place is listed again when its newest backup has become this much later. Only that shows what others have
+done to earlier backups."""
 
 _TAIL_BYTES: Final = 64 << 10
 """Read of a file at once, as its index is there."""
@@ -94,6 +96,10 @@ class Started(msgspec.Struct, frozen=True):
     """For how long the cluster is to keep every change afterwards, whoever finishes the backup."""
     scheduled: bool = False
     """Whether the process is the cluster's controller. The next controller need not wait for it."""
+    beside: bool = False
+    """Whether it is a full backup that a series makes beside its incremental ones."""
+    claim: int = 0
+    """The number of the claim under which such a backup has begun."""
 
 
 class File(msgspec.Struct, frozen=True):
@@ -130,6 +136,8 @@ class Backup(msgspec.Struct, frozen=True):
     """Where a merged backup lies in the folder of its id. The names of its files begin with this."""
     merged_at: Timestamp = Timestamp(0)
     """The timestamp of the newest backup at the place when the merge ended."""
+    beside: bool = False
+    """Whether it is a full backup that was made beside incremental ones, which go on from it."""
 
     @property
     def folder(self) -> str:
@@ -162,6 +170,16 @@ class Backup(msgspec.Struct, frozen=True):
         return id_of(self.after) < backup and id_of(self.since) <= backup <= self.id
 
 
+class Folder(NamedTuple):
+    """What lies under one backup's id."""
+
+    names: Names
+    backups: list[Backup]
+    """Those whose manifests were read."""
+    faults: dict[str, str]
+    """What is wrong with a manifest or with its files, by the manifest's folder."""
+
+
 class Survey(NamedTuple):
     """The finished backups at a place."""
 
@@ -171,7 +189,7 @@ class Survey(NamedTuple):
     """Why each of the others cannot be restored, by its folder."""
     superseded: list[Backup]
     """Those that are still there, although a usable merged backup has all their moments."""
-    names: Mapping[str, int]
+    folders: Mapping[str, Folder]
     """The listing that all this was made from."""
 
 
@@ -197,10 +215,12 @@ class Archive:
         self.codec = codec
         self.run = run
         self.token = token
-        self.unmergeable: set[str] = set()
-        """The folders of backups that a merge could not read. It does not try them again."""
-        self._known: dict[tuple[str, int], Backup] = {}
-        """Manifests that were read, by name and size. Only damage changes one."""
+        self.unmergeable: dict[str, StorageError] = {}
+        """Why a merge could not read some backups, by their folders. It does not try them again."""
+        self._listing: Listing[Folder] = Listing()
+        self._last: Survey | None = None
+        self._listed_until = Timestamp(0)
+        """The newest backup that was known when the whole place was last listed."""
         self._warned: set[str] = set()
 
     @classmethod
@@ -214,7 +234,7 @@ class Archive:
         if data is None and create:
             data = await _begin(place, secret)
         if data is None:
-            raise QueryError("there is no backup at that place", "58P01")
+            raise NoPlaceError("there is no backup at that place")
         header = _read(data, Header, HEADER)
         if header.format > FORMAT:
             raise QueryError(
@@ -228,7 +248,18 @@ class Archive:
             return cls(place, header, Codec())
         if secret is None:
             raise QueryError("the backups there are encrypted", "28000", hint="Name their key with --key-file.")
-        return cls(place, header, _codec_of(header, secret))
+        salt, check = bytes.fromhex(header.salt), bytes.fromhex(header.check)
+        return cls(place, header, Codec.checked(secret, salt, check, header.place))
+
+    @property
+    def damaged(self) -> dict[str, StorageError]:
+        """The backups in which a merge has found damage that no listing shows, by their folders."""
+        return {folder: error for folder, error in self.unmergeable.items() if error.sqlstate == "XX001"}
+
+    async def is_there(self) -> bool:
+        """Whether the place still has this header."""
+        data = await self.place.get(HEADER)
+        return data is not None and _read(data, Header, HEADER) == self.header
 
     async def check_header(self) -> None:
         """Raises StorageError 55006 if the header was replaced, as a store without conditional writes allows."""
@@ -240,29 +271,96 @@ class Archive:
 
     async def backups(self) -> list[Backup]:
         """The finished ones that can be restored, in order. Each of the others is logged once."""
-        survey = await self.survey()
+        return self.warned(await self.survey()).usable
+
+    def warned(self, survey: Survey) -> Survey:
+        """Log the backups that a survey leaves out, unless the last one did so too, and return it."""
         for name in sorted(survey.unusable.keys() - self._warned):
             log.warning("backup %s is left out: %s", name, survey.unusable[name])
         self._warned = set(survey.unusable)
-        return survey.usable
+        return survey
 
-    async def survey(self) -> Survey:
-        """List the place, and read the manifests that were not read before."""
-        names = await self.place.names()
+    async def survey(self, start: str = "") -> Survey:
+        """List the place, and read the manifests that were not read before.
+
+        With the id `start`, only the folders from that one on are listed, and the earlier ones are remembered.
+        The whole place is still listed the first time, after `RELIST_SECONDS`, and when something seems to be missing.
+        """
+        last = self._last
+        if start and last is not None and last.usable and not self._is_stale(last):
+            await self._look(Scope(min(start, last.usable[-1].id)))
+            survey = await self.remembered()
+            has_newest = bool(survey.usable) and survey.usable[-1].until >= last.usable[-1].until
+            if has_newest and survey.unusable.keys() <= last.unusable.keys():
+                return survey
+        before, self._listed_until = self._listed_until, _newest_in(last)  # others need not list it too meanwhile
+        try:
+            await self._look(Scope())
+        except BaseException:
+            self._listed_until = before
+            raise
+        survey = await self.remembered()
+        self._listed_until = _newest_in(survey)
+        return survey
+
+    async def recent(self) -> Survey:
+        """A survey that lists only the newest known backup and what has come after it."""
+        last = self._last
+        return await self.survey(last.usable[-1].id if last is not None and last.usable else "")
+
+    async def known(self) -> Survey:
+        """What is `remembered`, unless the whole place is due to be listed."""
+        return await (self.survey() if self._last is None or self._is_stale(self._last) else self.remembered())
+
+    async def folder(self, backup: str) -> Folder | None:
+        """List the folder of one id anew; None if it is empty."""
+        await self._look(Scope(backup, backup))
+        return self._listing.folders.get(backup)
+
+    def _is_stale(self, survey: Survey) -> bool:
+        return _newest_in(survey) - self._listed_until >= RELIST_SECONDS * 1_000_000
+
+    async def remembered(self) -> Survey:
+        """A survey of what was listed before, which never asks the place."""
+        while (survey := self._last) is None or survey.folders is not self._listing.folders:
+            self._last = await self.run(partial(_survey, self._listing.folders))
+        return survey
+
+    async def _look(self, scope: Scope) -> None:
+        await self._listing.renew(scope, partial(self._folders_in, scope))
+
+    async def _folders_in(self, scope: Scope) -> dict[str, Folder]:
+        """List some folders. A listing is no snapshot, so it is repeated while it shows a new fault or a removal."""
+        is_one = scope.first == scope.last
+        listing = partial(self.place.names, *((scope.first, "") if is_one else ("", scope.first)))
+        before = [folder for name, folder in self._listing.folders.items() if scope.has(name)]
+        faults = {name for folder in before for name in folder.faults}
+        names = await listing()
         while True:
-            files = sorted(file for file in names.items() if file[0].endswith("/manifest"))
-            read: dict[tuple[str, int], Backup | str | None] = {file: self._known.get(file) for file in files}
-            new = [file for file in files if read[file] is None]
-            for start in range(0, len(new), _READ_AT_ONCE):
-                some = new[start : start + _READ_AT_ONCE]
-                read.update(zip(some, await gather(*(self._manifest(name) for name, _ in some)), strict=True))
-            self._known = {file: found for file, found in read.items() if isinstance(found, Backup)}
+            listed = await self.run(partial(by_folder, names))
+            read = await self._manifests(listed, before)
+            found = await self.run(partial(_folders, listed, read))
+            seen = {name for folder in found.values() for name in folder.faults}
             # A manifest that has gone meanwhile may have been merged into one that the listing lacks.
-            if all(read[file] is not None for file in new) or names == (later := await self.place.names()):
-                break
-            names = later
-        damaged = {name.removesuffix("/manifest"): why for (name, _), why in read.items() if isinstance(why, str)}
-        return await self.run(partial(_survey, list(self._known.values()), damaged, names))
+            if (seen <= faults and None not in read.values()) or names == (later := await listing()):
+                return found
+            names, before, faults = later, list(found.values()), faults | seen
+
+    async def _manifests(self, listed: Mapping[str, Names], before: Sequence[Folder]) -> dict[str, Backup | str | None]:
+        """Read the manifests that are new or have another size. Only damage changes one."""
+        known = {
+            (f"{backup.folder}/manifest", folder.names.sizes[f"{backup.folder}/manifest"]): backup
+            for folder in before
+            for backup in folder.backups
+        }
+        read: dict[str, Backup | str | None] = {
+            name: known.get((name, names.sizes[name])) for names in listed.values() for name in names.manifests
+        }
+        new = sorted(name for name, found in read.items() if found is None)
+        for start in range(0, len(new), _READ_AT_ONCE):
+            some = new[start : start + _READ_AT_ONCE]
+            read.update(zip(some, await gather(*map(self._manifest, some)), strict=True))
+        return read
 
     async def _manifest(self, name: str) -> Backup | str | None:
         """The backup, or what is wrong with its manifest; None if it was removed meanwhile."""
@@ -276,16 +374,11 @@ class Archive:
             return blocks.damaged(name).message
         return found
 
-    async def unfinished(self, names: Iterable[str] | None = None) -> dict[str, Started | None]:
-        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged.
-
-        `names`: a listing of the place, if there is one at hand.
-        """
-        listed = list(await self.place.names() if names is None else names)
-        finished = {name.partition("/")[0] for name in listed if name.endswith("/manifest")}
-        others = (name for name in listed if name.partition("/")[0] not in finished)
+    async def unfinished(self, survey: Survey | None = None) -> dict[str, Started | None]:
+        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged."""
+        folders = (await self.survey() if survey is None else survey).folders
         found = {}
-        for folder in sorted({match[1] for name in others if (match := _FOLDER.fullmatch(name))}):
+        for folder in sorted(name for name, one in folders.items() if one.names.is_unfinished):
             started = await self.document(f"{folder}/started", Started)
             found[folder] = started if isinstance(started, Started) else None
         return found
@@ -315,12 +408,20 @@ class Archive:
         except StorageError as error:
             log.warning("%s", error.message)
 
+    async def discard_unfinished(self, backup: str) -> None:
+        """Discard the folder of a backup, unless that has been finished meanwhile."""
+        folder = await self.folder(backup)
+        if folder is not None and folder.names.is_unfinished:
+            await self.discard(sorted(folder.names.sizes))
+            await self.folder(backup)
+
     async def remove(self, backup: str) -> None:
         """Remove a backup: first what makes it one."""
         names = await self.place.names(backup)
         first = [name for name in names if name.endswith("/manifest")]
         await self.place.delete(first)
         await self.place.delete(sorted(name for name in names if name not in first))
+        await self.folder(backup.partition("/")[0])
 
     # ---- files -----------------------------------------------------------------------------------
 
@@ -350,12 +451,31 @@ class Archive:
         return await self.run(partial(blocks.packed_block, self.codec, stored, block, name))
 
 
-def _survey(found: Sequence[Backup], damaged: Mapping[str, str], names: Mapping[str, int]) -> Survey:
+def _newest_in(survey: Survey | None) -> Timestamp:
+    return survey.usable[-1].until if survey is not None and survey.usable else Timestamp(0)
+
+
+def _folders(listed: Mapping[str, Names], read: Mapping[str, Backup | str | None]) -> dict[str, Folder]:
+    """Compare the manifests that were read with the files that were listed."""
+    folders = {}
+    for name, names in listed.items():
+        folder = folders[name] = Folder(names, [], {})
+        for manifest in names.manifests:
+            if isinstance(found := read[manifest], str):
+                folder.faults[manifest.removesuffix("/manifest")] = found
+            elif found is not None:
+                folder.backups.append(found)
+                for file in found.files:
+                    if names.sizes.get(f"{name}/{file.name}") != file.size:
+                        folder.faults[found.folder] = f"{name}/{file.name} is missing, or has another size"
+                        break
+    return folders
+
+
+def _survey(listed: Mapping[str, Folder]) -> Survey:
     """Decide which of the backups whose manifests were read are usable."""
-    faults = dict(damaged)
-    for backup in found:
-        if backup.level and any(names.get(f"{backup.id}/{file.name}") != file.size for file in backup.files):
-            faults[backup.folder] = f"a file of backup {backup.folder} is missing, or has another size"
+    found = [backup for name in sorted(listed) for backup in listed[name].backups]
+    faults = {name: why for folder in listed.values() for name, why in folder.faults.items()}
     whole = [backup for backup in found if backup.folder not in faults]
     hidden = superseded(found, _linked(whole))
     folders = {backup.folder for backup in hidden}
@@ -367,18 +487,20 @@ def _survey(found: Sequence[Backup], damaged: Mapping[str, str], names: Mapping[
             fault = "cannot be restored" if backup.base in there else "is missing"
             faults[backup.folder] = f"backup {backup.base} {fault}, which {backup.id} continues"
     folders.update(backup.id for backup in usable)  # a merged backup has outlived the damage of its last part
-    return Survey(usable, {name: why for name, why in sorted(faults.items()) if name not in folders}, hidden, names)
+    return Survey(usable, {name: why for name, why in sorted(faults.items()) if name not in folders}, hidden, listed)
 
 
 def _linked(backups: Sequence[Backup]) -> list[Backup]:
     """Those that lead back to a full one, in order. One whose base was merged into another continues that one.
 
     The merged one may reach further than that base. No harm comes of it, as both backups have those later changes.
+    For the same reason, a backup continues a full one that was made beside it, if it spans the moment of that one.
     """
     linked: list[Backup] = []
     ids: set[str] = set()
+    beside = sorted((backup for backup in backups if backup.beside), key=lambda backup: -backup.until)
     for backup in sorted(backups, key=lambda backup: backup.after):
-        base = backup.base
+        base = backup.base and next((full.id for full in beside if _goes_on_from(backup, full)), backup.base)
         if base and base not in ids:
             base = next((one.id for one in linked if one.cluster == backup.cluster and one.stands_for(base)), "")
             if not base:
@@ -386,6 +508,11 @@ def _linked(backups: Sequence[Backup]) -> list[Backup]:
         linked.append(backup if base == backup.base else replace(backup, base=base))
         ids.add(backup.id)
     return sorted(linked, key=lambda backup: backup.until)
+
+
+def _goes_on_from(backup: Backup, full: Backup) -> bool:
+    """Whether the two together have each moment of the incremental one."""
+    return backup.cluster == full.cluster and backup.after <= full.until < backup.until and full.since <= backup.since
 
 
 def superseded(backups: Iterable[Backup], by: Iterable[Backup]) -> list[Backup]:
@@ -450,18 +577,6 @@ async def _begin(place: Place, secret: bytes | None) -> bytes | None:
     if found is None and not is_empty:
         raise QueryError("there are other things at that place", "55000", hint="Choose an empty folder.")
     return found
-
-
-def _codec_of(header: Header, secret: bytes) -> Codec:
-    """The codec of an encrypted place. A copy of the key file may have lost or gained its last line end."""
-    bare = secret.rstrip(b"\r\n")
-    keys = [key for key in (secret, bare + b"\n", bare, bare + b"\r\n") if len(key) >= blocks.KEY_BYTES_MIN]
-    for key in keys or [secret]:
-        codec = Codec.of_key(key, bytes.fromhex(header.salt))
-        with suppress(StorageError):
-            codec.open(bytes.fromhex(header.check), header.place)
-            return codec
-    raise QueryError("the key file is not the one of these backups", "28P01")
 
 
 def _read(data: bytes, kind: type[S], name: str) -> S:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import struct
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import google_crc32c
@@ -52,6 +53,8 @@ class FileIndex(msgspec.Struct, frozen=True):
     blocks: tuple[Block, ...]
     cursor: bytes
     """Where the next file of the backup goes on; empty: this is the last one."""
+    start: bytes | None = None
+    """The cursor at which the file begins. Merged files and those of release 0.4.0 do not tell it."""
 
 
 _pairs = msgspec.msgpack.Decoder(Pairs)
@@ -79,6 +82,18 @@ class Codec:
             )
         key = HKDF(SHA256(), 32, salt, b"shardforge backup").derive(secret)
         return cls(AESGCM(key))
+
+    @classmethod
+    def checked(cls, secret: bytes, salt: bytes, check: bytes, where: str) -> Codec:
+        """The codec that opens `check`. A copy of the key file may have lost or gained its last line end."""
+        bare = secret.rstrip(b"\r\n")
+        keys = [key for key in (secret, bare + b"\n", bare, bare + b"\r\n") if len(key) >= KEY_BYTES_MIN]
+        for key in keys or [secret]:
+            codec = cls.of_key(key, salt)
+            with suppress(StorageError):
+                codec.open(check, where)
+                return codec
+        raise QueryError("the key file is not the one of these backups", "28P01")
 
     def seal(self, data: bytes, where: str) -> bytes:
         """The bytes to store."""
@@ -144,9 +159,10 @@ class FileWriter:
         """How many pairs it holds."""
         return sum(block.count for block in self._blocks)
 
-    def finish(self, cursor: bytes) -> bytes:
+    def finish(self, cursor: bytes, start: bytes | None = None) -> bytes:
         """The file's bytes."""
-        index = self._codec.seal(msgspec.msgpack.encode(FileIndex(tuple(self._blocks), cursor)), f"{self.where}:index")
+        contents = FileIndex(tuple(self._blocks), cursor, start)
+        index = self._codec.seal(msgspec.msgpack.encode(contents), f"{self.where}:index")
         return b"".join((*self._parts, index, _END.pack(self.size, len(index), crc_of(index), _MAGIC)))
 
 

@@ -45,6 +45,11 @@ def scheduled_protection(place: str) -> str:
     return f"{place}+scheduled-"
 
 
+def beside_protection(place: str) -> str:
+    """The same for its full backups beside the others, which outlast many of those."""
+    return f"{scheduled_protection(place)}full-"
+
+
 def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: ProtectedTimestamp) -> ProtectedTimestamp:
     """The protection that `Cluster.keep` leaves where there was one. It gives up no version that a place still lacks.
 

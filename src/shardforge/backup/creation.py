@@ -7,6 +7,9 @@ the same moment; unless the cluster has given up what it kept for it. Then its f
 
 No backup costs a moment. While the cluster keeps every change for a place, each backup there carries them. Only one of
 `backup run` lets the cluster give them up, and only as far as the place has them without a gap.
+
+A series does not stop for a full backup. It only begins one, just before an incremental backup that so spans its
+moment. `finish_full` then takes it up like an interrupted one, while the incremental backups go on.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import asyncio
 import os
 import socket
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -23,7 +26,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from shardforge import __version__
-from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, chain, id_of, moments
+from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, Survey, chain, id_of, moments
 from shardforge.backup.blocks import FILE_BYTES, FileWriter
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
@@ -31,12 +34,13 @@ from shardforge.backup.cluster import (
     Cluster,
     Held,
     Page,
+    beside_protection,
     full_protection,
     newest_protection,
     scheduled_protection,
 )
 from shardforge.backup.gauge import Gauge, Progress, silent
-from shardforge.backup.levels import base_in
+from shardforge.backup.levels import base_in, is_outweighed
 from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
@@ -65,6 +69,18 @@ class _Place(NamedTuple):
     started: Started
     files: list[File]
     cursor: bytes
+    suffix: str = ""
+    """The names of this attempt's files end so. A file of an earlier attempt may yet arrive, and must replace none."""
+
+
+class _Asked(NamedTuple):
+    """The options of `create`."""
+
+    full: bool
+    take_over: bool
+    keep_seconds: float
+    scheduled: bool
+    in_series: bool
 
 
 async def create(
@@ -75,6 +91,7 @@ async def create(
     take_over: bool = False,
     keep_seconds: float = 0.0,
     scheduled: bool = False,
+    in_series: bool = False,
     progress: Progress = silent,
 ) -> Backup:
     """Make a backup of this moment; of what changed since the last one, if that is known and not `full`.
@@ -82,60 +99,84 @@ async def create(
     `keep_seconds`: for so long the cluster keeps every change, so that the next backup lets any moment be restored.
     `take_over`: the place may be another cluster's. Without it, that raises ForeignPlaceError.
     `scheduled`: this process is the controller, so no earlier controller is at work any more.
+    `in_series`: the caller does the long work beside its backups, by `finish_full` and by pruning.
     """
     name = archive.header.place
     if name in _making:
         raise QueryError("this process is making a backup there", "55006")
     _making.add(name)
     try:
-        return await _make(cluster, archive, full or take_over, take_over, keep_seconds, scheduled, progress)
+        return await _make(
+            cluster, archive, _Asked(full or take_over, take_over, keep_seconds, scheduled, in_series), progress
+        )
     finally:
         _making.discard(name)
 
 
-async def _make(
-    cluster: Cluster,
-    archive: Archive,
-    full: bool,
-    take_over: bool,
-    keep_seconds: float,
-    scheduled: bool,
-    progress: Progress,
-) -> Backup:
+async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Progress) -> Backup:
     began = time.monotonic()
     name = archive.header.place
-    prefix = scheduled_protection(name) if scheduled else f"{name}+"
+    prefix = scheduled_protection(name) if asked.scheduled else f"{name}+"
     hold = prefix + archive.token()  # its own: an attempt that was given up may still be heard of
-    backups = await archive.backups()
-    held, has_changes = await _hold(cluster, hold, wants_changes=bool(keep_seconds))
+    survey = archive.warned(await (archive.survey() if asked.take_over else archive.recent()))
+    held, has_changes = await _hold(cluster, hold, wants_changes=bool(asked.keep_seconds))
     try:
-        claim = await admit(archive, backups, held, take_over=take_over)
-        survey = await archive.survey()  # another backup may have ended before the hold
-        unfinished = await archive.unfinished(survey.names)
-        place = await _unfinished(cluster, archive, held, unfinished, resumes=not take_over, scheduled=scheduled)
+        claim = await admit(archive, survey.usable, held, take_over=asked.take_over)
+        if not _has_all(survey, held):  # another backup may have ended before the hold
+            survey = await archive.survey()
+        unfinished = await archive.unfinished(survey)
+        place = await _unfinished(cluster, archive, held, unfinished, asked, progress)
     except QueryError:
         await patient(lambda: cluster.release(hold))
         raise
     if place is None:
-        backups = await archive.backups() if unfinished else survey.usable
-        seconds = keep_seconds or held.keep_seconds
-        place = await _begin(archive, backups, hold, held, seconds, full=full, has_changes=has_changes)
+        usable = (await archive.remembered()).usable
+        started, is_full_due = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
+        if is_full_due and not _own_full(unfinished, held.cluster, scheduled=asked.scheduled):
+            await _begin_full(cluster, archive, started, claim)
+            held, has_changes = await _hold(cluster, hold, wants_changes=True)
+            started, _ = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
+        place = _Place(id_of(started.wanted.until), started, [], b"")
+        await archive.write(f"{place.id}/started", started)
     else:
         await patient(lambda: cluster.release(hold))
-        await _sign(archive, place, os.getpid(), scheduled=scheduled)
-    started = place.started
-    renewing = asyncio.ensure_future(_renew_protection(cluster, started))
+        await _sign(archive, place, os.getpid(), scheduled=asked.scheduled)
+    place = await _store(cluster, archive, place, progress)
+    await check_claim(archive, claim, held.cluster)
+    backup = _manifest(place, held.cluster, began)
+    if held.cluster:
+        await patient(lambda: cluster.keep(newest_protection(name), backup.until, DELETIONS_SECONDS, versions=False))
+    await archive.write(f"{place.id}/manifest", backup)
+    await _keep_for_next(cluster, archive, backup, asked.keep_seconds, held.keep_seconds or place.started.keep_seconds)
+    await _tidy(cluster, archive, place)
+    return backup
+
+
+def _has_all(survey: Survey, held: Held) -> bool:
+    """Whether a survey has each backup that the cluster remembers."""
+    ends = {backup.until for backup in (*survey.usable, *survey.superseded)}
+    return all(until in ends for until in (held.last, held.full, held.newest) if until)
+
+
+async def _store(
+    cluster: Cluster, archive: Archive, place: _Place, progress: Progress, on_file: Callable[[], None] = lambda: None
+) -> _Place:
+    """Store the files that a backup still lacks."""
+    renewing = asyncio.ensure_future(_renew_protection(cluster, place.started))
     try:
-        place = await _read_all(cluster, archive, place, progress)
+        place = await _read_all(cluster, archive, place, progress, on_file)
     except BaseException:  # a node outlives its attempt, and the next one may be asked of another node
         await _sign(archive, place, NOBODY)
         raise
     finally:
         renewing.cancel()
     await _check_stored(archive, place)
-    await check_claim(archive, claim, held.cluster)
-    until = started.wanted.until
-    backup = Backup(
+    return place
+
+
+def _manifest(place: _Place, cluster: str, began: float) -> Backup:
+    started = place.started
+    return Backup(
         FORMAT,
         place.id,
         *started.wanted,
@@ -144,15 +185,86 @@ async def _make(
         __version__,
         round(time.monotonic() - began, 3),
         started.timeline,
-        held.cluster,
+        cluster,
+        beside=started.beside,
     )
-    if held.cluster:
-        await patient(lambda: cluster.keep(newest_protection(name), until, DELETIONS_SECONDS, versions=False))
-    await archive.write(f"{place.id}/manifest", backup)
-    await _keep_for_next(cluster, archive, backup, keep_seconds, held.keep_seconds or started.keep_seconds)
-    await patient(lambda: cluster.release(started.hold))
+
+
+async def _tidy(cluster: Cluster, archive: Archive, place: _Place) -> None:
+    await patient(lambda: cluster.release(place.started.hold))
     await archive.discard([f"{place.id}/started"])
-    return backup
+
+
+# ---- a full backup beside the others ---------------------------------------------------------------
+
+
+async def _begin_full(cluster: Cluster, archive: Archive, planned: Started, claim: int) -> None:
+    """Give the moment of a planned backup to a full one."""
+    name, (_, since, until) = archive.header.place, planned.wanted
+    hold = (beside_protection(name) if planned.scheduled else f"{name}+") + archive.token()
+    await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
+    started = replace(planned, wanted=Wanted(Timestamp(0), since, until), base="", hold=hold, beside=True, claim=claim)
+    await archive.write(f"{id_of(until)}/started", started)
+
+
+def _own_full(unfinished: Mapping[str, Started | None], cluster: str, *, scheduled: bool) -> dict[str, Started]:
+    """The full backups beside the others that are left to this process."""
+    return {
+        name: started
+        for name, started in unfinished.items()
+        if started is not None and started.beside and started.cluster == cluster
+        if not _is_at_work(started, cluster, scheduled=scheduled)
+    }
+
+
+async def finish_full(
+    cluster: Cluster,
+    archive: Archive,
+    newest: Backup,
+    *,
+    scheduled: bool = False,
+    progress: Progress = silent,
+    on_file: Callable[[], None] = lambda: None,
+) -> Backup | None:
+    """Make the full backup that a series has begun before its `newest` backup; None if there is none.
+
+    No standby meets it before an incremental backup that spans it, so none that keeps up has to read it.
+    `on_file` is called for each file that is stored.
+    """
+    began, survey = time.monotonic(), await archive.known()
+    last_full = _last_full(survey)
+    for name, started in _own_full(await archive.unfinished(survey), newest.cluster, scheduled=scheduled).items():
+        folder = await archive.folder(name) if name < newest.id else None
+        if folder is None or not folder.names.is_unfinished:
+            continue
+        place = (
+            await _resumed(cluster, archive, name, started, folder.names.sizes, progress) if name > last_full else None
+        )
+        if place is None:
+            await patient(partial(cluster.release, started.hold))
+            await archive.discard_unfinished(name)
+            if name > last_full:
+                raise StorageError(f"backup {name} cannot be finished any more, and begins anew", "55000")
+            continue
+        await _sign(archive, place, os.getpid(), scheduled=scheduled)
+        place = await _store(cluster, archive, place, progress, on_file)
+        await check_claim(archive, started.claim, started.cluster)
+        backup = _manifest(place, started.cluster, began)
+        await archive.write(f"{name}/manifest", backup)
+        await archive.folder(name)
+        if _last_full(await archive.remembered()) == name:  # else a command has made a later one meanwhile
+            protection = full_protection(archive.header.place)
+            await patient(partial(cluster.keep, protection, backup.until, DELETIONS_SECONDS, versions=False))
+        await _tidy(cluster, archive, place)
+        return backup
+    return None
+
+
+def _last_full(survey: Survey) -> str:
+    return max((backup.id for backup in survey.usable if backup.full), default="")
+
+
+# ---- the steps of a backup -------------------------------------------------------------------------
 
 
 async def _keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own: float, left: float) -> None:
@@ -160,7 +272,8 @@ async def _keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own
 
     Raises: StorageError 55006 if the backup cannot be restored. The cluster then keeps what it has kept.
     """
-    name, until, backups = archive.header.place, backup.until, await archive.backups()
+    name, until = archive.header.place, backup.until
+    backups = (await archive.survey(backup.base or backup.id)).usable
     if not any(one.stands_for(backup.id) for one in reversed(backups)):
         message = f"backup {backup.base}, which this one continues, was removed or damaged meanwhile"
         raise StorageError(message, "55006", hint="Make the backup again.")
@@ -188,67 +301,106 @@ async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: boo
         writing.cancel()
 
 
+def _is_at_work(started: Started, cluster: str, *, scheduled: bool) -> bool:
+    """Whether another process may be making a backup."""
+    is_inherited = scheduled and started.scheduled and started.cluster == cluster
+    if started.process == NOBODY or is_inherited:
+        return False
+    if started.host == socket.gethostname():
+        return started.process != os.getpid() and _runs(started.process)
+    return not _is_old(started)
+
+
+def _is_old(started: Started) -> bool:
+    began_us = Timeline(started.timeline).time_of(started.wanted.until)
+    return time.time_ns() // 1000 - began_us >= OTHERS_SECONDS * 1_000_000
+
+
 async def _unfinished(
     cluster: Cluster,
     archive: Archive,
     held: Held,
     unfinished: Mapping[str, Started | None],
-    *,
-    resumes: bool,
-    scheduled: bool,
+    asked: _Asked,
+    progress: Progress,
 ) -> _Place | None:
-    """The cluster's backup that was interrupted, if it `resumes` one and its moment can still be read.
+    """The cluster's backup that was interrupted, if its moment can still be read. The others are discarded.
 
     Raises QueryError 55006 while it is made.
     """
     found = None
-    now = time.time_ns() // 1000
     for name, started in unfinished.items():
-        is_inherited = scheduled and started is not None and started.scheduled and started.cluster == held.cluster
-        if started is not None and started.process != NOBODY and not is_inherited:
-            is_local = started.host == socket.gethostname()
-            began_us = Timeline(started.timeline).time_of(started.wanted.until)
-            if not is_local and now - began_us < OTHERS_SECONDS * 1_000_000:
-                continue  # it may be at work
-            if is_local and started.process != os.getpid() and _runs(started.process):
+        if started is None:
+            if asked.in_series:
+                continue  # it may be what is left of a large backup that is being pruned
+        elif started.beside and _is_own(started.cluster, held):
+            if asked.in_series or not _is_old(started):
+                continue
+        elif _is_at_work(started, held.cluster, scheduled=asked.scheduled):
+            if started.host == socket.gethostname() and not started.beside:
                 raise QueryError(f"process {started.process} is making a backup there", "55006")
-        sizes = await archive.place.names(name)
-        if any(file.endswith("/manifest") for file in sizes):
+            continue
+        folder = await archive.folder(name)
+        if folder is None or not folder.names.is_unfinished:
             continue  # its process has finished it since the first listing
         resumed = None
-        # A file that the last controller has sent may yet arrive, and must not replace one of the same name.
-        is_worth_it = not scheduled or any(file.endswith(".sfb") for file in sizes)
-        if resumes and is_worth_it and not found and started is not None and _is_own(started.cluster, held):
-            resumed = await _resumed(cluster, archive, name, started, sizes)
+        if not found and started is not None and _is_worth_resuming(started, folder.names.sizes, held, asked):
+            resumed = await _resumed(cluster, archive, name, started, folder.names.sizes, progress)
         if resumed is None:
-            await archive.discard(sorted(sizes))
+            await archive.discard_unfinished(name)
         found = found or resumed
     return found
 
 
+def _is_worth_resuming(started: Started, sizes: Mapping[str, int], held: Held, asked: _Asked) -> bool:
+    after, since, _ = started.wanted
+    if asked.take_over or started.beside or not _is_own(started.cluster, held):
+        return False
+    if 0 < after < min(since, held.full):  # a full backup has let the cluster forget deletions that it needs
+        return False
+    return not asked.scheduled or any(file.endswith(".sfb") for file in sizes)  # else a later moment costs no more
+
+
 async def _resumed(
-    cluster: Cluster, archive: Archive, name: str, started: Started, sizes: Mapping[str, int]
+    cluster: Cluster, archive: Archive, name: str, started: Started, sizes: Mapping[str, int], progress: Progress
 ) -> _Place | None:
-    """Where an interrupted backup goes on; None if it could not be finished, or not be restored then."""
-    if started.base and not any(backup.stands_for(started.base) for backup in await archive.backups()):
+    """Where an interrupted backup goes on; None if it could not be finished, or not be restored then.
+
+    Several attempts may have stored a file of one number. Only one that begins where the last has ended is taken.
+    """
+    if started.base and not any(
+        backup.stands_for(started.base) for backup in (await archive.survey(started.base)).usable
+    ):
         return None
-    files, cursor = [], b""
-    for number, file in enumerate(sorted(file for file in sizes if file.endswith(".sfb")), 1):
-        if file != _file_name(name, number):  # its removal was interrupted
-            return None
-        try:
-            index = await archive.index(file, sizes[file])
-        except StorageError as error:
-            if error.sqlstate != "XX001":
-                raise
-            return None
-        files.append(File(file.partition("/")[2], sizes[file], sum(block.count for block in index.blocks)))
-        cursor = index.cursor
-    return _Place(name, started, files, cursor) if await _still_held(cluster, started) else None
+    if not await _still_held(cluster, started):
+        return None
+    by_number: dict[str, list[str]] = {}
+    for file in sorted(file for file in sizes if file.endswith(".sfb")):
+        by_number.setdefault(file.removesuffix(".sfb").partition("_")[0], []).append(file)
+    files: list[File] = []
+    cursor, are_first = b"", True
+    while cursor or not files:
+        stem = _stem(name, len(files) + 1)
+        for file in by_number.get(stem, ()):
+            try:
+                index = await archive.index(file, sizes[file])
+            except StorageError as error:
+                if error.sqlstate != "XX001":
+                    raise
+                return None
+            # Release 0.4.0 does not tell where a file begins, and names all as a first attempt does.
+            if index.start == cursor or (index.start is None and are_first):
+                files.append(File(file.partition("/")[2], sizes[file], sum(block.count for block in index.blocks)))
+                cursor, are_first = index.cursor, are_first and file == f"{stem}.sfb"
+                progress(0, started.size_bytes)
+                break
+        else:
+            break
+    return _Place(name, started, files, cursor, f"_{archive.token()[:16]}")
 
 
-def _file_name(backup: str, number: int) -> str:
-    return f"{backup}/{number:06}.sfb"
+def _stem(backup: str, number: int) -> str:
+    return f"{backup}/{number:06}"
 
 
 async def _renew_protection(cluster: Cluster, started: Started) -> None:
@@ -304,23 +456,21 @@ async def _hold(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[He
             return held, False
 
 
-async def _begin(
-    archive: Archive,
-    usable: Sequence[Backup],
-    hold: str,
-    held: Held,
-    keep_seconds: float,
-    *,
-    full: bool,
-    has_changes: bool,
-) -> _Place:
+def _planned(
+    archive: Archive, usable: Sequence[Backup], hold: str, held: Held, asked: _Asked, *, has_changes: bool
+) -> tuple[Started, bool]:
+    """The backup to make now, and whether a full one is due beside it."""
     backups = [backup for backup in usable if _is_own(backup.cluster, held)]
     last, until = _reached(backups, held), held.timestamp
     since = last if has_changes else until
-    base = None if full else _base(backups, held, last, since)
-    after = Timestamp(0) if base is None else base.until
+    needed = [] if asked.full else _chain_to_continue(backups, held, last, since)
+    is_full_due = bool(needed) and _has_ended(needed, held, archive)
+    # Backups that name no cluster could not be joined to the full one.
+    if is_full_due and not (asked.in_series and held.cluster):
+        needed, is_full_due = [], False
+    base = base_in(needed) if needed else None
     started = Started(
-        Wanted(after, since, until),
+        Wanted(Timestamp(0) if base is None else base.until, since, until),
         "" if base is None else base.id,
         hold,
         held.size_bytes,
@@ -328,12 +478,10 @@ async def _begin(
         os.getpid(),
         Timeline(held.timeline).between(since, until),
         held.cluster,
-        keep_seconds,
-        scheduled=hold.startswith(scheduled_protection(archive.header.place)),
+        asked.keep_seconds or held.keep_seconds,
+        asked.scheduled,
     )
-    made = id_of(until)
-    await archive.write(f"{made}/started", started)
-    return _Place(made, started, [], b"")
+    return started, is_full_due
 
 
 def _is_own(cluster: str, held: Held) -> bool:
@@ -350,19 +498,27 @@ def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
     return reached
 
 
-def _base(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> Backup | None:
-    """The backup to continue: the `last` one, or an earlier one where the chain gets long; None: none."""
+def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:
+    """The chain of the `last` backup, or else the newest full backup alone; empty if neither can be continued."""
     known = {backup.until: backup for backup in backups if backup.until <= since}
-    newest_full = known.get(held.full)
-    if newest_full is None or Timeline(held.timeline).age_us(held.full, held.timestamp) > FULL_SECONDS * 1_000_000:
-        return None
-    needed = chain(backups, known[last]) if last in known else [newest_full]
-    return base_in(needed) if needed[0] == newest_full else newest_full
+    needed = chain(backups, known[last]) if last in known else []
+    # The cluster hears of a full backup only after the place has it.
+    if needed and (needed[0].until == held.full or (needed[0].beside and needed[0].until > held.full > 0)):
+        return needed
+    return [known[held.full]] if held.full in known else []
 
 
-async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress: Progress) -> _Place:
+def _has_ended(needed: Sequence[Backup], held: Held, archive: Archive) -> bool:
+    """Whether a chain is too old, too heavy or damaged, so that a full backup is due."""
+    is_old = Timeline(held.timeline).age_us(needed[0].until, held.timestamp) > FULL_SECONDS * 1_000_000
+    return is_old or is_outweighed(needed) or not archive.damaged.keys().isdisjoint(one.folder for one in needed)
+
+
+async def _read_all(
+    cluster: Cluster, archive: Archive, place: _Place, progress: Progress, on_file: Callable[[], None]
+) -> _Place:
     """Read what is left, a page ahead of the file that is written."""
-    name, started, files, cursor = place
+    name, started, files, cursor, suffix = place
     gauge = Gauge(progress, started.size_bytes)
 
     def read(at: bytes) -> asyncio.Task[Page]:
@@ -377,7 +533,7 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
     coming = read(cursor)
     try:
         while True:
-            writer = FileWriter(archive.codec, _file_name(name, len(files) + 1))
+            writer, start = FileWriter(archive.codec, f"{_stem(name, len(files) + 1)}{suffix}.sfb"), cursor
             while writer.size < FILE_BYTES:
                 page = await coming
                 cursor = page.cursor
@@ -389,10 +545,11 @@ async def _read_all(cluster: Cluster, archive: Archive, place: _Place, progress:
                 gauge.tell(len(page.data), page.passed)
                 if not cursor:
                     break
-            data = await archive.run(partial(writer.finish, cursor))
+            data = await archive.run(partial(writer.finish, cursor, start))
             await archive.place.put(writer.where, data)
             files.append(File(writer.where.partition("/")[2], len(data), writer.count))
             del data  # the next file takes its memory
+            on_file()
             if not cursor:
                 gauge.end()
                 return _Place(name, started, files, b"")

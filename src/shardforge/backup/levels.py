@@ -35,20 +35,25 @@ class Merge(NamedTuple):
     level: int
 
 
-def next_merge(backups: Sequence[Backup], without: Collection[str] = ()) -> Merge | None:
-    """The merge of the lowest level that is due among the usable backups. `without`: folders that stay as they are."""
+def next_merge(backups: Sequence[Backup], without: Collection[str] = (), cuts: Collection[int] = ()) -> Merge | None:
+    """The merge of the lowest level that is due among the usable backups. `without`: folders that stay as they are.
+
+    `cuts` are the timestamps from which unfinished full backups have every version. A merged backup that reached
+    across one could not continue that full backup.
+    """
     # Backups of release 0.4.0 name no cluster, so the moments of two clusters could not be told apart.
-    runs = _runs([one for one in backups if one.cluster and not one.full and one.folder not in without])
+    runs = _runs([one for one in backups if one.cluster and not one.full and one.folder not in without], cuts)
     due = [merge for run in runs for merge in _due(run, is_closed=run[-1] is not backups[-1])]
     return min(due, key=lambda merge: merge.level, default=None)
 
 
-def _runs(backups: Sequence[Backup]) -> list[list[Backup]]:
+def _runs(backups: Sequence[Backup], cuts: Collection[int]) -> list[list[Backup]]:
     """Where two backups continue the same one, the later one goes on with the run.
 
     A run ends with a backup that another run continues, as release 0.4.0 finds a base only by its id.
     """
     ends = {backup.base for backup in backups if backup.since > backup.after}
+    ends |= {backup.id for backup in backups if any(backup.after < cut <= backup.until for cut in cuts)}
     by_id = {backup.id: backup for backup in backups}
     runs = []
     while by_id:
@@ -73,14 +78,17 @@ def _due(run: Sequence[Backup], *, is_closed: bool) -> Iterator[Merge]:
         yield Merge(end[::-1], LAST_LEVEL)
 
 
-def base_in(chain: Sequence[Backup]) -> Backup | None:
-    """The backup of a chain that the next one continues; None: it is a full one, as a restore would read too much.
+def is_outweighed(chain: Sequence[Backup]) -> bool:
+    """Whether a full backup is due, because a restore would read too many changes."""
+    return sum(backup.size for backup in chain[1:]) > max(CHANGES_SHARE * chain[0].size, CHANGES_BYTES_MIN)
+
+
+def base_in(chain: Sequence[Backup]) -> Backup:
+    """The backup of a chain that the next one continues.
 
     That is the last one while merges keep the chain short. Otherwise the next backup carries again what has changed in
     the last ones, back to one that spans much more time than they do. So a row is read again only a few times.
     """
-    if sum(backup.size for backup in chain[1:]) > max(CHANGES_SHARE * chain[0].size, CHANGES_BYTES_MIN):
-        return None
     if len(chain) < CHAIN_MAX or (len(chain) < 4 * CHAIN_MAX and any(backup.level for backup in chain[-CHAIN_MAX:])):
         return chain[-1]
     place = max(0, len(chain) - CHAIN_MAX // 4 - 2)

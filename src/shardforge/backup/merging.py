@@ -1,6 +1,6 @@
 """Merges runs of small backups at the place into backups that keep every moment. The cluster is not asked.
 
-    the parts' blocks, side by side  ->  new files  ->  manifest  ->  `GRACE_SECONDS`  ->  the parts are removed
+    the parts' blocks, side by side  ->  new files  ->  read back  ->  manifest  ->  `GRACE_SECONDS`  ->  the parts go
 
 A merged backup has a folder that no other attempt uses, and is seen when its manifest is. Until then nothing has
 changed for anybody, so a merge may be cut off anywhere, and several processes may merge at once. A reader that still
@@ -18,10 +18,12 @@ from operator import itemgetter
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from shardforge import __version__
-from shardforge.backup.archive import FORMAT, MERGED_FOLDER, Archive, Backup, File, Survey, superseded, timeline_of
+from shardforge.backup.archive import FORMAT, Archive, Backup, File, Survey, id_of, superseded, timeline_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter, Pairs, damaged
+from shardforge.backup.checking import problem_of
 from shardforge.backup.cluster import PAGE_BYTES
 from shardforge.backup.levels import Merge, next_merge
 from shardforge.errors import StorageError
@@ -40,6 +42,7 @@ log = logging.getLogger("shardforge.backup")
 async def merge(archive: Archive) -> list[Backup]:
     """Make all merges that are due, and remove the parts of earlier ones. Returns the new backups.
 
+    It begins with what the archive knows, and lists only the folders that it changes.
     Nothing is merged without the right to delete, as the place would only grow by it. Raises StorageError.
     """
     return await _merge_after(archive, Timestamp(0))
@@ -48,10 +51,12 @@ async def merge(archive: Archive) -> list[Backup]:
 async def _merge_after(archive: Archive, after: Timestamp) -> list[Backup]:
     made: list[Backup] = []
     while True:
-        survey = await archive.survey()
-        due = next_merge([backup for backup in survey.usable if backup.after >= after], archive.unmergeable)
+        survey = await archive.known()
+        begun = (await archive.unfinished(survey)).values()
+        cuts = [started.wanted.since for started in begun if started is not None and started.beside]
+        due = next_merge([backup for backup in survey.usable if backup.after >= after], archive.unmergeable, cuts)
         try:
-            await _remove_parts(archive, survey)
+            await _remove_parts(archive, survey, is_merging=bool(after))
             if due is None:
                 return made
             await archive.place.delete([f"{due.parts[-1].id}/started"])  # a finished backup does not need it
@@ -64,23 +69,42 @@ async def _merge_after(archive: Archive, after: Timestamp) -> list[Backup]:
             made.append(merged)
 
 
-async def _remove_parts(archive: Archive, survey: Survey) -> None:
-    """Remove what merges have superseded long enough ago, and what interrupted attempts at them have left."""
-    ripe = [
+async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -> None:
+    """Remove what merges have superseded long enough ago, and what interrupted attempts at them have left.
+
+    The files of a merge under way look like the latter, so all such files stay while this process `is_merging`.
+    """
+    ripe = _ripe(survey)
+    folders = [backup.id for backup in superseded(survey.superseded, ripe)]
+    folders += [] if is_merging else _strays(survey, ripe)
+    if not folders:
+        return
+    survey = await archive.survey(min(folders))  # the merged backups must still be there
+    ripe = _ripe(survey)
+    for names in () if is_merging else _strays(survey, ripe).values():
+        await archive.place.delete(names)
+    await remove_superseded(archive, survey, ripe)
+    await archive.survey(min(folders))
+
+
+def _ripe(survey: Survey) -> list[Backup]:
+    """The merged backups whose grace period is over."""
+    return [
         backup
         for backup in (*survey.usable, *survey.superseded)
         if backup.level and backup.merged_at + GRACE_SECONDS * 1_000_000 <= survey.usable[-1].until
     ]
-    left = [
-        name
-        for name in survey.names
-        if (match := MERGED_FOLDER.match(name))
-        and f"{match[0]}/manifest" not in survey.names
-        and any(backup.level >= int(match[2]) and backup.stands_for(match[1]) for backup in ripe)
-    ]
-    if left:
-        await archive.place.delete(left)
-    await remove_superseded(archive, survey, ripe)
+
+
+def _strays(survey: Survey, ripe: Sequence[Backup]) -> dict[str, list[str]]:
+    """The files of the attempts whose last parts another merge has taken, by the ids of their folders."""
+    found: dict[str, list[str]] = {}
+    for name, folder in survey.folders.items():
+        for level, names in folder.names.strays:
+            # The backup at `since` is the last one of the run before, and no part.
+            if any(backup.level >= level and id_of(backup.since) < name <= backup.id for backup in ripe):
+                found.setdefault(name, []).extend(names)
+    return found
 
 
 async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backup]) -> None:
@@ -89,9 +113,12 @@ async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backu
     The manifest goes last. So an interrupted removal is found again, and never looks like an unfinished backup.
     """
     for backup in sorted(superseded(survey.superseded, by), key=lambda one: (-one.until, one.level)):
-        files = [f"{backup.id}/{file.name}" for file in backup.files] + [f"{backup.folder}/started"]
-        await archive.place.delete([name for name in files if name in survey.names])
-        await archive.place.delete([f"{backup.folder}/manifest"])
+        manifest = f"{backup.folder}/manifest"
+        names = survey.folders[backup.id].names.sizes
+        await archive.place.delete(
+            [one for one in names if one.rpartition("/")[0] == backup.folder and one != manifest]
+        )
+        await archive.place.delete([manifest])
 
 
 async def _merge_parts(archive: Archive, due: Merge) -> Backup | None:
@@ -99,18 +126,34 @@ async def _merge_parts(archive: Archive, due: Merge) -> Backup | None:
     first, last = due.parts[0], due.parts[-1]
     subfolder = f"merged-{due.level:02}-{archive.token()[:16]}-{last.id}"
     files: list[File] = []
+
+    async def usable() -> list[Backup]:
+        return (await archive.survey(first.id)).usable
+
     try:
         await _write_files(archive, due.parts, subfolder, files)
+        merged = _merged(due, subfolder, files)
+        if problem := await problem_of(archive, merged):
+            raise StorageError(f"a merged backup cannot be read back: {problem}")
     except StorageError:
         await archive.discard([f"{last.id}/{file.name}" for file in files])
-        if _are_usable(due.parts, await archive.backups()) and archive.unmergeable.isdisjoint(_folders(due.parts)):
+        if _are_usable(due.parts, await usable()) and _folders(due.parts).isdisjoint(archive.unmergeable):
             raise
         return None
-    backups = await archive.backups()
+    backups = await usable()
     if not _are_usable(due.parts, backups):
         await archive.discard([f"{last.id}/{file.name}" for file in files])
         return None
-    merged = Backup(
+    merged = replace(merged, merged_at=backups[-1].until)
+    await archive.write(f"{merged.folder}/manifest", merged)
+    if _are_usable(due.parts, await usable()):  # else the same merge would be made without end
+        raise StorageError(f"the place does not show backup {merged.folder}, which was just written")
+    return merged
+
+
+def _merged(due: Merge, subfolder: str, files: Sequence[File]) -> Backup:
+    first, last = due.parts[0], due.parts[-1]
+    return Backup(
         FORMAT,
         last.id,
         first.after,
@@ -124,12 +167,7 @@ async def _merge_parts(archive: Archive, due: Merge) -> Backup | None:
         last.cluster,
         due.level,
         subfolder,
-        backups[-1].until,
     )
-    await archive.write(f"{merged.folder}/manifest", merged)
-    if _are_usable(due.parts, await archive.backups()):  # else the same merge would be made without end
-        raise StorageError(f"the place does not show backup {merged.folder}, which was just written")
-    return merged
 
 
 def _folders(backups: Sequence[Backup]) -> set[str]:
@@ -183,7 +221,7 @@ async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs, N
         names = await archive.place.names(backup.id)
         is_whole = all(names.get(f"{backup.id}/{file.name}") == file.size for file in backup.files)
         if error.sqlstate in ("XX001", "42501") or not is_whole:
-            archive.unmergeable.add(backup.folder)
+            archive.unmergeable[backup.folder] = error
             log.warning("backup %s is not merged: %s", backup.id, error.message)
         raise
 

@@ -51,6 +51,13 @@ _SECRET_LENGTH_MIN: Final = 6
 T = TypeVar("T")
 
 
+class NoPlaceError(QueryError):
+    """A destination has no folder, or no header."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, "58P01")
+
+
 class Place(Protocol):
     """Objects by name; a name may have folders in it. Raises StorageError; 42501 where access is denied."""
 
@@ -70,8 +77,8 @@ class Place(Protocol):
         """Read `length` bytes of an object."""
         ...
 
-    async def names(self, prefix: str = "") -> dict[str, int]:
-        """The objects in a folder and below it, with their sizes."""
+    async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+        """The objects in a folder and below it, or in all folders from the name `start` on, with their sizes."""
         ...
 
     async def delete(self, names: Iterable[str]) -> None:
@@ -105,7 +112,7 @@ class StoredPlace:
             else:
                 self._folder = Path(destination.removeprefix("file://")).expanduser().absolute()
                 if not create and not self._folder.is_dir():
-                    raise QueryError(f"there is no folder {self._folder}", "58P01")
+                    raise NoPlaceError(f"there is no folder {self._folder}")
                 self._folder.mkdir(0o700, parents=True, exist_ok=True)
                 self._store = LocalStore(self._folder)
         except (BaseError, OSError, ValueError) as error:
@@ -153,12 +160,16 @@ class StoredPlace:
         read = partial(obstore.get_range, self._store, name, start=start, length=length)
         return await _on_thread(f"could not read {name}", lambda: bytes(read()))
 
-    async def names(self, prefix: str = "") -> dict[str, int]:
-        """List the objects in a folder and below it, with their sizes."""
-        return await _on_thread("could not list the backups", partial(self._names, prefix))
+    async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+        """List the objects in a folder and below it, or in all folders from the name `start` on, with their sizes."""
+        return await _on_thread("could not list the backups", partial(self._names, prefix, start))
 
-    def _names(self, prefix: str) -> dict[str, int]:
-        found = {one["path"]: one["size"] for batch in obstore.list(self._store, prefix or None) for one in batch}
+    def _names(self, prefix: str, start: str) -> dict[str, int]:
+        if start and self._folder is not None:  # obstore would walk through the earlier folders too
+            later = [path.name for path in self._folder.iterdir() if path.name >= start and path.is_dir()]
+            return {name: size for folder in sorted(later) for name, size in self._names(folder, "").items()}
+        listed = obstore.list(self._store, prefix or None, offset=start or None)
+        found = {one["path"]: one["size"] for batch in listed for one in batch}
         found.pop(prefix, None)  # a provider's console makes a folder as an empty object with the folder's name
         return found
 

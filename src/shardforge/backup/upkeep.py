@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from shardforge.backup.archive import Archive, Backup, chain
+from shardforge.backup.archive import Archive, Backup, Survey, chain
+from shardforge.backup.checking import problem_of
 from shardforge.backup.gauge import Progress, silent
 from shardforge.backup.merging import remove_superseded
-from shardforge.errors import DatabaseError
 
 
 class Verified(NamedTuple):
@@ -33,30 +33,12 @@ async def verify(archive: Archive, only: str = "", progress: Progress = silent) 
         unread = [backup for folder, backup in sorted(wanted.items()) if folder not in problems]
         total = done + sum(backup.size for backup in unread)
         for backup in unread:
-            problems[backup.folder] = await _problem(archive, backup, progress, done, total)
+            problems[backup.folder] = await problem_of(archive, backup, progress, done, total)
             done += backup.size
             progress(done, total)
         if not any(problems[backup.folder] for backup in unread):
             found = [Verified(name, why) for name, why in unusable.items() if only in ("", name.partition("/")[0])]
             return sorted(found + [Verified(backup.id, problems[folder]) for folder, backup in wanted.items()])
-
-
-async def _problem(archive: Archive, backup: Backup, progress: Progress, done: int, total: int) -> str:
-    """Read a backup, and return the first thing that is wrong with it."""
-    problem = ""
-    for file in backup.files:
-        try:
-            where = f"{backup.id}/{file.name}"
-            count = 0
-            for block in (await archive.index(where, file.size)).blocks:
-                count += len(await archive.pairs(where, block))
-                progress(done + block.offset + block.length, total)
-            if count != file.count:
-                problem = problem or f"{where} has {count} versions, not {file.count}"
-        except DatabaseError as error:
-            problem = problem or error.message
-        done += file.size
-    return problem
 
 
 def expendable(backups: Sequence[Backup], since: int, bases: Collection[str] = ()) -> list[Backup]:
@@ -79,14 +61,25 @@ async def prune(archive: Archive, since: int) -> list[str]:
 
     A backup that continues another goes before that. An unusable one stays until a usable one that is older than
     `since` has superseded it: its manifest may yet be repaired.
+    The whole place is listed only if the archive knows of something to remove.
     """
-    bases = {started.base for started in (await archive.unfinished()).values() if started is not None}
+    if not any(await _doomed(archive, await archive.known(), since)):
+        return []
     survey = await archive.survey()
-    usable, unusable = survey.usable, survey.unusable
-    superseded = max((backup.id for backup in usable if backup.full and backup.time_us <= since), default="")
-    old = expendable(usable, since, bases)
+    old, gone, left = await _doomed(archive, survey, since)
     await remove_superseded(archive, survey, old)  # else the parts of a merged backup would take its place again
-    gone = [backup.id for backup in old] + [name for name in unusable if name < superseded]
-    for name in sorted(gone, reverse=True):
+    for name in gone:
         await archive.remove(name)
-    return sorted(gone, reverse=True)
+    for name in left:
+        await archive.discard_unfinished(name)
+    return gone
+
+
+async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Backup], list[str], list[str]]:
+    """The usable backups that go, the names of all that go, and the folders that interrupted removals have left."""
+    unfinished = await archive.unfinished(survey)
+    bases = {started.base for started in unfinished.values() if started is not None}
+    superseded = max((backup.id for backup in survey.usable if backup.full and backup.time_us <= since), default="")
+    old = expendable(survey.usable, since, bases)
+    gone = [backup.id for backup in old] + [name for name in survey.unusable if name < superseded]
+    return old, sorted(gone, reverse=True), [name for name, started in unfinished.items() if started is None]

@@ -173,8 +173,8 @@ async def _repeat(destination: str, key_file: Path | None, remote: Remote, every
     from shardforge.backup.schedule.series import Series
     from shardforge.client.backups import RemoteCluster
 
-    opening = partial(_archive, destination, key_file, create=True)
-    await opening()  # a wrong place or key ends the command
+    opening = partial(_archive, destination, key_file)
+    await opening(create=True)  # a wrong place or key ends the command
     async with _client(remote) as client:
         terms = Terms(every, keep, RUN_OUTAGE_SECONDS)
         series = Series(RemoteCluster(client.call), opening, terms, _Printer(), lambda: time.time_ns() // 1000)
@@ -207,8 +207,9 @@ class _Printer:
         for backup in removed:
             typer.echo(f"backup {backup} is removed")
 
-    def not_pruned(self, error: DatabaseError) -> None:
-        typer.echo(f"shardforge: the backups are not pruned or merged: {error}", err=True)
+    def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
+        if error is not None:
+            typer.echo(f"shardforge: {chore} fails: {error}", err=True)
 
 
 @app.command()

@@ -87,6 +87,7 @@ def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:
         "failing": f"FAILING since {_time(backups['failing_since'])}: {schedule}; {last}",
         "off": f"not scheduled; {last}",
         "standby": "none while this cluster is a standby",
+        "demoted": f"none while this cluster is demoted; {last}",
     }
     lines = [("backups", state[backups["state"]])]
     for span in backups["moments"][-SPANS_LISTED:]:
@@ -94,6 +95,8 @@ def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:
         lines.append(("can be restored", f"{_time(span['from'])}{end}"))
     if backups["moments"][:-SPANS_LISTED]:
         lines.insert(1, ("can be restored", "earlier moments, which `shardforge backup list` shows"))
+    if chores := backups["failing_chores"]:
+        lines.append(("beside the backups", f"FAILING: {', '.join(chores)}"))
     if error := backups["last_error"]:
         lines.append(("last backup error", f"{_time(error['at'])}: {error['message'] or error['sqlstate']}"))
     return lines

@@ -336,7 +336,7 @@ class SimNode:
             Keyring(self.key, self._peering.calls, self._keep_key, lambda: f"node {self.id} at {self._starts}"),
             self.clock.wall_us(),
             "simulated",
-            open_archive=lambda place, _key_file: world.places[place](),
+            open_archive=lambda place, _key_file, _create: world.places[place](),
             open_followed=lambda place, _key_file: world.places[place](),
         )
         claimant = self._claimant(host, self._peering, network, blocking)

@@ -7,19 +7,24 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from shardforge.backup import creation
-from shardforge.backup.archive import Started
+from shardforge.backup.archive import FORMAT, HEADER, Archive, Header, Started, chain
+from shardforge.backup.blocks import Codec
 from shardforge.backup.ownership import Claim
 from shardforge.backup.schedule import rules, series
 from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup_metrics
 from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
+from shardforge.config.live import ClusterRole
 from shardforge.errors import QueryError
 from shardforge.sim.run import simulate
+from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
+from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.txn.internal import transact
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
@@ -185,7 +190,7 @@ def test_a_foreign_place_is_a_lasting_error_until_it_is_taken_over() -> None:
         assert (s.status["state"], s.status["last_error"]["sqlstate"], s.kept) == ("failing", "55000", [])
         first = await node.begin(back_up_now(node.instance, take_over=True))
         assert await node.begin(back_up_now(node.instance)) > first
-        assert (s.status["state"], await s.spans()) == ("on", 1)
+        assert (s.status["state"], s.status["last_error"], await s.spans()) == ("on", None, 1)
 
     play(scene)
 
@@ -236,6 +241,96 @@ def test_a_longer_interval_costs_no_moment(monkeypatch: pytest.MonkeyPatch) -> N
     play(scene)
 
 
+async def a_slow_full_backup(s: Stage, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Have a full backup begin whose file does not arrive, and return its id."""
+    await s.schedule("1s")
+    await s.next_backup()
+    s.place.full_seconds = inf
+    with monkeypatch.context() as patch:
+        patch.setattr(creation, "FULL_SECONDS", 0)
+        await s.next_backup()
+        await s.next_backup()
+    return min(await s.archive.unfinished())
+
+
+def test_backups_go_on_beside_a_full_one_which_outlasts_its_controller(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(s: Stage) -> None:
+        name = await a_slow_full_backup(s, monkeypatch)
+        await s.next_backup(2)
+        await s.cluster.crash(1)
+        await until(lambda: s.status)
+        await s.next_backup()
+        s.place.full_seconds = 0
+        await s.next_backup()
+        await s.next_backup()
+        backups = await s.archive.backups()
+        assert (chain(backups, backups[-1])[0].id, await s.spans()) == (name, 1)
+        assert not [one for one in s.kept if "full" in one]
+
+    play(scene, nodes=3)
+
+
+def test_a_full_backup_that_hangs_is_told_and_gives_way_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(s: Stage) -> None:
+        await a_slow_full_backup(s, monkeypatch)
+        await until(lambda: s.status["failing_chores"], 10)
+        assert (s.status["state"], metrics(s)["backup_chores_failing"]) == ("on", 1)
+        await until(lambda: not [one for one in s.kept if "full" in one], 10)
+        await s.next_backup()
+        assert await s.spans() == 1
+
+    monkeypatch.setattr(rules, "STALL_SECONDS", 1.0)
+    monkeypatch.setattr(rules, "OUTAGE_SECONDS", 1.0)
+    play(scene)
+
+
+def test_writes_that_hang_while_reads_work_keep_versions_only_for_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(s: Stage) -> None:
+        await s.schedule("1s")
+        await s.next_backup()
+        s.place.put = lambda *_: asyncio.Event().wait()
+        await until(lambda: not s.kept, 15)
+        assert "stored no file" in s.status["last_error"]["message"]
+
+    monkeypatch.setattr(rules, "STALL_SECONDS", 1.0)
+    monkeypatch.setattr(rules, "OUTAGE_SECONDS", 1.0)
+    play(scene)
+
+
+def test_another_place_at_the_destination_is_refused_until_that_is_set_again() -> None:
+    async def scene(s: Stage) -> None:
+        await s.schedule("1s")
+        await s.next_backup()
+        await s.place.delete([HEADER])
+        local = MemoryPlace()
+        await local.put(HEADER, msgspec.json.encode(header := Header(FORMAT, "local")))
+        s.cluster.world.places[DESTINATION] = lambda: asyncio.sleep(
+            0, Archive(local, header, Codec(), on_this_thread, lambda: "0")
+        )
+        await until(lambda: s.status["state"] == "failing", 5)
+        await asyncio.sleep(1.5)
+        assert (s.status["last_error"]["sqlstate"], s.kept, list(await local.names())) == ("58P01", ["place"], [HEADER])
+        await s.run("ALTER SYSTEM RESET backup.destination")
+        await s.schedule()
+        await until(lambda: s.kept == ["local"], 5)
+
+    play(scene)
+
+
+@pytest.mark.parametrize("role", [ClusterRole.STANDBY, ClusterRole.DEMOTED])
+def test_a_cluster_that_takes_no_writes_makes_no_backups_and_is_not_late(role: ClusterRole) -> None:
+    async def scene(s: Stage) -> None:
+        await s.schedule("1s")
+        await s.next_backup()
+        await s.cluster[1].begin(change_role(s.cluster[1].instance, lambda *_: asyncio.sleep(0, role)))
+        await asyncio.sleep(0.5)
+        before = await s.archive.place.names()
+        await asyncio.sleep(2)
+        assert (s.status["state"], metrics(s), await s.archive.place.names()) == (role.value, {}, before)
+
+    play(scene)
+
+
 @pytest.mark.parametrize("seed", slow_after(0, range(1, 5)))
 def test_backups_go_on_under_all_faults(seed: int) -> None:
     assert not simulate(seed, minutes=0.2, workload="scheduled").violations
@@ -262,7 +357,7 @@ def test_the_workload_notices_a_broken_schedule(function: Any, old: str, new: st
 
 @pytest.mark.mutant
 def test_a_controller_that_waits_for_its_predecessor_is_noticed() -> None:
-    with mutated(creation._unfinished, " and not is_inherited", ""), pytest.raises(AssertionError):
+    with mutated(creation._is_at_work, " or is_inherited", ""), pytest.raises(AssertionError):
         play(the_controller_dies_amid_a_backup, nodes=3)
 
 

@@ -133,8 +133,8 @@ async def test_a_backup_that_ends_while_another_begins_stays(site):
 
         listed = False
 
-        async def names(self, prefix: str = "") -> dict[str, int]:
-            found = await super().names(prefix)
+        async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+            found = await super().names(prefix, start)
             self.listed = self.listed or bool(prefix)
             if not self.listed:
                 found[f"{first.id}/started"] = found.pop(f"{first.id}/manifest")

@@ -75,7 +75,7 @@ class History:
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page:
         after, since, until = wanted
-        late = self.commits[bisect_left(self.commits, (after + 1,)) :]
+        late = self.commits[bisect_left(self.commits, (after + 1,)) : bisect_left(self.commits, (until + 1,))]
         pairs = sorted(mvcc.put_version(key, at, value) for at, key, value in late)
         pairs = sorted(mvcc.newest_pairs(pairs, after, since) + mvcc.all_pairs(pairs, since, until))
         self.pairs_read += len(pairs)
@@ -109,8 +109,8 @@ class Counted(MemoryPlace):
         self.counts["requests"] += 1
         return await super().get(name)
 
-    async def names(self, prefix: str = "") -> dict[str, int]:
-        found = await super().names(prefix)
+    async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+        found = await super().names(prefix, start)
         self.counts.update(requests=1, listed=len(found))
         return found
 
@@ -234,7 +234,7 @@ async def test_a_backup_costs_no_more_at_an_old_place(backups: int) -> None:
     assert len(chain(usable, usable[-1])) == len(usable)
     assert longest <= 1 + 15 * (1 + max(backup.level for backup in usable))
     assert max(cost["requests"] for cost in costs[1:]) <= 13
-    assert max(cost["listed"] for cost in costs) <= 3 * 2 * (longest + 16 * 3)
+    assert max(cost["listed"] for cost in costs) <= 3 * 2 * 3
     assert place.counts["requests"] <= 19 * backups
     assert place.counts["merged bytes"] <= 2 * place.counts["bytes"]
     assert history.pairs_read <= len(history.commits)
@@ -370,4 +370,4 @@ async def test_a_series_merges_its_backups() -> None:
     finally:
         await cancel_all([running])
     assert any(backup.level for backup in await archive.backups())
-    listener.not_pruned.assert_not_called()
+    assert {call.args[1] for call in listener.chore_ended.call_args_list} == {None}

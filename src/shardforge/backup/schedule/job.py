@@ -43,6 +43,7 @@ from shardforge.scheduler.waiting import Signal, cancel_all
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.telemetry.counters import Labelled
 from shardforge.txn.coordinator import Transaction
+from shardforge.txn.feeds.protected_timestamps import Rows
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
 from shardforge.versions import ClusterVersion
@@ -52,15 +53,23 @@ if TYPE_CHECKING:
 
 TICK_SECONDS: Final = 1.0
 BACK_UP: Final = Method("backup.now", bool, int, 86400.0, ClusterVersion.V0_5)
-METRICS: Final = ("backup_age_seconds", "backup_interval_seconds", "backup_failing", "backup_missing")
+METRICS: Final = (
+    "backup_age_seconds",
+    "backup_interval_seconds",
+    "backup_failing",
+    "backup_missing",
+    "backup_chores_failing",
+)
+_REFUSED: Final = "55000"
+"""The SQLSTATE of a place that is another cluster's."""
 
-OpenArchive = Callable[[str, str], Awaitable[Archive]]
-"""Opens or begins the archive at a destination, with a key file or ""."""
+OpenArchive = Callable[[str, str, bool], Awaitable[Archive]]
+"""Opens the archive at a destination, with a key file or "". The flag lets it begin one."""
 
 log = logging.getLogger("shardforge.backup")
 
 
-async def open_stored(destination: str, key_file: str) -> Archive:
+async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
     """The archive in a folder or an object store. A file system may hang, so a thread does what touches one."""
 
     def prepared() -> Callable[[], Awaitable[Archive]]:
@@ -70,7 +79,7 @@ async def open_stored(destination: str, key_file: str) -> Archive:
             key = Path(key_file).read_bytes() if key_file else None
         except OSError as error:
             raise QueryError(f"backup.key_file cannot be read: {error.strerror}", "58P01") from error
-        return partial(Archive.open, StoredPlace(destination, create=True), key, create=True)
+        return partial(Archive.open, StoredPlace(destination, create=create), key, create=create)
 
     return await (await on_place_thread(prepared))()
 
@@ -140,7 +149,11 @@ class ScheduledBackups:
             return "backup.destination is not set"
         if not self._store.host.gate.allows(ClusterVersion.V0_5):
             return f"scheduled backups need cluster version {ClusterVersion.V0_5.label}"
-        return "a standby makes no backups" if self._row(STANDBY_KEY) is not None else ""
+        return "a standby makes no backups" if self._is_standby() else ""
+
+    def _is_standby(self) -> bool:
+        """A promotion ends the record first, and the role later."""
+        return self._instance.live.role is ClusterRole.STANDBY or self._row(STANDBY_KEY) is not None
 
     def _row(self, key: bytes) -> bytes | None:
         """Read a row without a transaction, which would wake an idle cluster. Raises DatabaseError."""
@@ -179,13 +192,16 @@ class ScheduledBackups:
             self._series.change(self._terms)
         elif is_wanted and self._task is None:  # a task without a series rests after a mistake
             self._opened_with = destination, config.key_file
-            opening = partial(self._open_archive, *self._opened_with)
-            cluster = LocalCluster(self._instance)
-            self._series = Series(cluster, opening, self._terms, self, self._instance.clock.wall_us, scheduled=True)
+            cluster, wall_us = LocalCluster(self._instance), self._instance.clock.wall_us
+            self._series = Series(cluster, self._open, self._terms, self, wall_us, scheduled=True, place=record.place)
             age = self._store.oracle.age_us(record.newest) / 1e6 if record.newest and not record.failing_us else inf
             self._task = asyncio.create_task(self._run_series(self._series, age), name="scheduled backups")
         if self._series is not None:  # a standby shall stop at the moment that `demote` has named
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
+
+    def _open(self) -> Awaitable[Archive]:
+        """Only a destination that has never answered may become a new place."""
+        return self._open_archive(*self._opened_with, not self._known().place)
 
     async def _run_series(self, series: Series, age_seconds: float) -> None:
         try:
@@ -203,23 +219,38 @@ class ScheduledBackups:
     async def _release(self) -> None:
         """End the protections that nobody needs, and those that have become too dear."""
         record, left = self._known(), self._left_places - {self._known().place}
-        protected, oracle = self._store.protected_timestamps, self._store.oracle
+        protected = self._store.protected_timestamps
         rows = protected.rows_here() if record.place or left else {}
         ending = {name for place in left for name in rules.unneeded(rows, place)}
-        if record.place and (keeping := rules.keeping_versions(rows, record.place)):
+        if record.place:
             ending.update(rules.left_over(rows, record.place, record.newest))
-            kept = oracle.age_us(min(rows[name].timestamp for name in keeping)) / 1e6
-            is_stuck = record.failing_us and (self._series is None or not self._series.is_advancing)
+            series = self._series
+            is_stuck = record.failing_us and (series is None or not series.is_advancing)
             stuck = (self._now_us() - record.failing_us) / 1e6 if is_stuck else None
-            horizon = oracle.horizon
-            if rules.must_give_way(self._terms, kept, stuck, short=horizon.lacks_space, full=bool(horizon.full)):
-                why = "a disk is nearly full" if horizon.lacks_space or horizon.full else "backups fail"
-                log.warning("the moments of the last %d s are given up for the backups, because %s", kept, why)
-                ending.update(keeping)
+            ending.update(self._too_dear(rows, stuck, beside=False))
+            full_stuck = None if series is None else series.full_stuck_seconds
+            ending.update(self._too_dear(rows, stuck if full_stuck is None else full_stuck, beside=True))
         done = set(self._left_places)
         for name in sorted(ending):
             await protected.release(name)
         self._left_places -= done
+
+    def _too_dear(self, rows: Rows, stuck_seconds: float | None, *, beside: bool) -> list[str]:
+        """The protections of the backups, or of the full one `beside` them, if they must give way."""
+        keeping, oracle = rules.keeping_versions(rows, self._known().place, beside=beside), self._store.oracle
+        if not keeping:
+            return []
+        kept, horizon = oracle.age_us(min(rows[name].timestamp for name in keeping)) / 1e6, oracle.horizon
+        if not rules.must_give_way(
+            self._terms, kept, stuck_seconds, short=horizon.lacks_space, full=bool(horizon.full)
+        ):
+            return []
+        why = "a disk is nearly full" if horizon.lacks_space or horizon.full else "backups fail"
+        if beside:
+            log.warning("the full backup of %d s ago is given up, because %s", kept, why)
+        else:
+            log.warning("the moments of the last %d s are given up for the backups, because %s", kept, why)
+        return keeping
 
     def _now_us(self) -> int:
         oracle = self._store.oracle
@@ -228,6 +259,8 @@ class ScheduledBackups:
     async def _on_back_up(self, *, take_over: bool) -> int:
         if not self._store.controls:
             raise _not_ready()
+        if self._obstacle():
+            await read_settings(self._instance)  # the caller may have changed a setting or the role just now
         if obstacle := self._obstacle():
             raise QueryError(obstacle, "55000")
         asked = await self._store.oracle.next()
@@ -245,20 +278,22 @@ class ScheduledBackups:
         self._changed.send()
 
     def opened(self, place: str) -> None:
-        """Note the place's id. It is another one if the place was emptied, or is not the same for all nodes."""
-        record = self._known()
-        if record.place != place:
-            self._left_places |= {record.place} - {""}
-            self._note(replace(record, place=place, spans=()))
+        """Note the place's id, which it must keep from now on."""
+        self._note(replace(self._known(), place=place))
 
     def made(self, backup: Backup, spans: Spans) -> None:
         """Note a backup."""
-        record = self._known()
-        if record.failing_us:
-            log.info("backups succeed again")
         level = logging.INFO if backup.full else logging.DEBUG
         log.log(level, "backup %s is made: %d bytes in %.1f s", backup.id, backup.size, backup.seconds)
-        self._note(replace(record, newest=backup.until, spans=spans[-SPANS_MAX:], failing_us=0))
+        record = replace(self._known(), spans=spans[-SPANS_MAX:])
+        if backup.beside:
+            self._note(record)
+            return
+        if record.failing_us:
+            log.info("backups succeed again")
+            if backup.full and record.sqlstate == _REFUSED:  # the schedule has asked just before a take-over
+                record = replace(record, error="", sqlstate="", error_us=0)
+        self._note(replace(record, newest=backup.until, failing_us=0))
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
         """Note a failure. The log gets the first of a row, and those that differ from it."""
@@ -272,12 +307,18 @@ class ScheduledBackups:
         log.debug("%d backups are removed", len(removed))
         self._note(replace(self._known(), spans=spans[-SPANS_MAX:]))
 
-    def not_pruned(self, error: DatabaseError) -> None:
-        """Note the error, unless it would hide why the backups fail."""
-        if error.sqlstate != self._known().sqlstate:
-            log.warning("the backups are not pruned or merged: %s", error.message)
-        if not self._known().failing_us:
-            self._note(self._with_error(error, "the backups are not pruned or merged: "))
+    def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
+        """Note whether a chore fails. The log gets the first of a row, and no error hides why the backups fail."""
+        record = self._known()
+        if error is None:
+            if chore in record.neglected:
+                self._note(replace(record, neglected=tuple(one for one in record.neglected if one != chore)))
+            return
+        if chore not in record.neglected:
+            log.warning("%s fails: %s", chore, error.message)
+        if not record.failing_us:
+            record = self._with_error(error, f"{chore} fails: ")
+        self._note(replace(record, neglected=tuple(sorted({*record.neglected, chore}))))
 
     def _with_error(self, error: DatabaseError, prefix: str) -> Record:
         text = f"{prefix}{error.message}. {error.hint}" if error.hint else f"{prefix}{error.message}"
@@ -291,7 +332,7 @@ class ScheduledBackups:
             return None
         try:
             config, record, obstacle = self._config, self._known(), self._obstacle()
-            is_standby = self._row(STANDBY_KEY) is not None
+            role = ClusterRole.STANDBY if self._is_standby() else self._instance.live.role
             places = backups_in(self._store.protected_timestamps.rows_here(), self._store.oracle.timeline)
         except DatabaseError:
             return None
@@ -300,8 +341,9 @@ class ScheduledBackups:
         last_us = max((last for _, last in record.spans), default=0)
         if obstacle:  # commands may make them
             last_us = max((place.last_us for place in places), default=0)
+        state = "off" if obstacle else "failing" if record.failing_us else "on"
         return {
-            "state": "standby" if is_standby else "off" if obstacle else "failing" if record.failing_us else "on",
+            "state": state if role is ClusterRole.PRIMARY else role.value,
             "destination": config.destination or None,
             "every_seconds": config.every_seconds,
             "keep_seconds": config.keep_seconds or None,
@@ -312,14 +354,15 @@ class ScheduledBackups:
 
 
 def backup_metrics(status: dict[str, Any] | None) -> dict[str, Labelled]:
-    """The metrics for a `ScheduledBackups.status`. Only the controller of a cluster that is no standby has samples."""
+    """The metrics for a `ScheduledBackups.status`. Only the controller of a cluster that takes writes has samples."""
     values: dict[str, float | None] = {}
-    if status is not None and status["state"] != "standby":
+    if status is not None and status["state"] in ("on", "failing", "off"):
         values = {
             "backup_age_seconds": status["age_seconds"],
             "backup_interval_seconds": None if status["state"] == "off" else status["every_seconds"],
             "backup_failing": int(status["state"] == "failing"),
             "backup_missing": int(status["last_backup"] is None),
+            "backup_chores_failing": None if status["state"] == "off" else len(status["failing_chores"]),
         }
     return {name: Labelled((), {} if (value := values.get(name)) is None else {(): value}) for name in METRICS}
 

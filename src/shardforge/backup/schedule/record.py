@@ -34,9 +34,11 @@ class Record(msgspec.Struct, frozen=True):
     failing_us: int = 0
     """Since when all attempts have failed."""
     error: str = ""
-    """The last error. It stays when backups succeed again."""
+    """The last error. It stays when backups succeed again, unless a take-over has ended it."""
     sqlstate: str = ""
     error_us: int = 0
+    neglected: tuple[str, ...] = ()
+    """The chores beside the backups that fail at present."""
 
 
 decode_record: Final = msgspec.msgpack.Decoder(Record).decode
@@ -48,6 +50,7 @@ def described(record: Record) -> dict[str, Any]:
     return {
         "moments": [{"from": iso(first), "to": iso(last)} for first, last in record.spans],
         "failing_since": iso(record.failing_us),
+        "failing_chores": list(record.neglected),
         "last_error": error if record.error else None,
     }
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from shardforge.backup.cluster import full_protection, scheduled_protection
+from shardforge.backup.blocks import FILE_BYTES
+from shardforge.backup.cluster import beside_protection, full_protection, scheduled_protection
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
 
@@ -14,6 +15,12 @@ LASTING_SECONDS: Final = 60.0
 """The pause after an error that only an operator can end."""
 PRUNE_SECONDS: Final = 60.0
 """A place is pruned after a backup, but not more often than this."""
+CHORE_SECONDS_MIN: Final = 10.0
+CHORE_SECONDS_MAX: Final = 600.0
+"""The pauses after a chore has failed. The longest is shorter than the protection of an interrupted full backup."""
+STALL_SECONDS: Final = 150.0
+"""A backup stalls if it reads no page for so long, beyond the time that its file may take on the slowest line."""
+_SLOWEST_BYTES_A_SECOND: Final = 25_000
 OUTAGE_SECONDS: Final = 3600.0
 """The controller's backups may fail for so long, and lose no moment."""
 GRACE_SECONDS: Final = 30.0
@@ -42,6 +49,16 @@ def pause_after(terms: Terms, failures: int, *, is_lasting: bool = False) -> flo
     return LASTING_SECONDS if is_lasting else min(terms.every, RETRY_SECONDS_MAX, 2.0 ** min(failures - 1, 10))
 
 
+def chore_pause(failures: int) -> float:
+    """The seconds for which a chore rests after some failures in a row. Each attempt may cost many requests."""
+    return min(CHORE_SECONDS_MAX, CHORE_SECONDS_MIN * 2.0 ** min(failures - 1, 10))
+
+
+def stall_seconds(read_bytes: int) -> float:
+    """For how long a backup that has read so much may give no sign. An upload tells nothing of itself."""
+    return STALL_SECONDS + min(read_bytes, FILE_BYTES) / _SLOWEST_BYTES_A_SECOND
+
+
 def pruned_before(terms: Terms, newest_us: int, now_us: int) -> int:
     """The time before which moments may go. Of two clocks the earlier counts: one that is ahead removes nothing."""
     return min(newest_us, now_us) - round(terms.keep * 1e6) if terms.keep else 0
@@ -58,16 +75,21 @@ def must_give_way(terms: Terms, kept_seconds: float, stuck_seconds: float | None
     return stuck_seconds is not None and stuck_seconds > terms.outage and kept_seconds > terms.held
 
 
-def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:
-    """The protections by which the schedule keeps old versions for a place. Commands look after their own."""
-    own = scheduled_protection(place)
-    return [name for name, row in rows.items() if row.versions and (name == place or name.startswith(own))]
+def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str, *, beside: bool) -> list[str]:
+    """The protections by which the schedule keeps old versions for a place. Commands look after their own.
+
+    Those of a full backup `beside` the others are much older, and give way by themselves.
+    """
+    own, full = scheduled_protection(place), beside_protection(place)
+    kept = (name for name, row in rows.items() if row.versions and (name == place or name.startswith(own)))
+    return [name for name in kept if name.startswith(full) == beside]
 
 
 def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timestamp) -> list[str]:
     """The protections of attempts that were given up before the `newest` scheduled backup began."""
-    own = scheduled_protection(place)
-    return [name for name, row in rows.items() if name.startswith(own) and row.renewed < newest]
+    return [
+        name for name in keeping_versions(rows, place, beside=False) if name != place and rows[name].renewed < newest
+    ]
 
 
 def unneeded(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:

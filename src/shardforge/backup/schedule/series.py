@@ -2,23 +2,26 @@
 
 A place that hangs is reported soon, but its attempt goes on. A request cannot be taken back, so a second attempt would
 only take another thread, and could be overtaken by the writes of the first.
+Full backups, merges and pruning are chores beside the loop.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple, Protocol
 
 from shardforge.backup import creation, merging, upkeep
-from shardforge.backup.archive import HEADER, Archive, Backup, moments, timeline_of
+from shardforge.backup.archive import HEADER, Archive, Backup, Survey, chain, moments, timeline_of
 from shardforge.backup.cluster import Cluster
 from shardforge.backup.ownership import ForeignPlaceError
+from shardforge.backup.place import NoPlaceError
+from shardforge.backup.schedule.chores import CHAIN, FULL, MERGING, PRUNING, Chore, Pace
 from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, pause_after, pruned_before
-from shardforge.errors import ConsensusError, DatabaseError, StorageError
+from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
 from shardforge.scheduler.waiting import Signal, cancel_all
-from shardforge.shard.timeline.timeline import Timeline
 
 PROBE_SECONDS: Final = 5.0
 """While an attempt takes longer than this, the place is asked for a small object again and again."""
@@ -36,7 +39,7 @@ class Listener(Protocol):
         ...
 
     def made(self, backup: Backup, spans: Spans) -> None:
-        """A backup is finished."""
+        """A backup is finished. A full one that was made `beside` the others is older than the newest."""
         ...
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
@@ -47,8 +50,8 @@ class Listener(Protocol):
         """The place was pruned."""
         ...
 
-    def not_pruned(self, error: DatabaseError) -> None:
-        """Pruning or merging has failed, which costs no backup."""
+    def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
+        """A chore has failed, which stops no backup; None: it works."""
         ...
 
 
@@ -71,10 +74,14 @@ class Series:
         wall_us: Callable[[], int],
         *,
         scheduled: bool = False,
+        place: str = "",
     ) -> None:
-        """`scheduled`: it runs in the controller, so whatever an earlier controller has begun is given up."""
+        """`scheduled`: it runs in the controller, so whatever an earlier controller has begun is given up.
+
+        `place`: the id that the place must have. By default it is the one that the place has first.
+        """
         self.is_advancing = False
-        """Whether an attempt is under way, and the place answers."""
+        """Whether an attempt is under way, gets on, and the place answers."""
         self._is_resting = False
         self._terms = terms
         self._is_due = False
@@ -86,13 +93,21 @@ class Series:
         self._now = asyncio.get_running_loop().time
         self._archive: Archive | None = None
         self._is_open = asyncio.Event()
-        self._spans: Spans = ()
+        self._place = place
+        self._unusable: set[str] = set()
         self._failures = 0
-        self._pruning: asyncio.Task[None] | None = None
-        self._pruned_at = -inf
-        self._merging: asyncio.Task[None] | None = None
+        self._full = Chore(FULL, listener.chore_ended)
+        self._pruning = Chore(PRUNING, listener.chore_ended, PRUNE_SECONDS)
+        self._merging = Chore(MERGING, listener.chore_ended)
+        self._chores = (self._full, self._pruning, self._merging)
         self._wishes: list[_Wish] = []
         self._changed = Signal()
+
+    @property
+    def full_stuck_seconds(self) -> float | None:
+        """For how long the full backup beside the others has failed or stalled without storing a file."""
+        since = self._full.failing_since
+        return None if since is None else self._now() - since
 
     def change(self, terms: Terms) -> None:
         """Follow other terms from now on. A new interval begins with a backup, which has changes kept for so long."""
@@ -102,9 +117,11 @@ class Series:
         self._terms = terms
 
     def rest(self, *, is_resting: bool) -> None:
-        """Make only the backups that somebody asks for, or go on at intervals."""
+        """Make only the backups that somebody asks for, and no chores, as the place may soon be another cluster's."""
         if is_resting != self._is_resting:
             self._is_resting = is_resting
+            for chore in self._chores if is_resting else ():
+                chore.cancel()
             self._changed.send()
 
     async def now(self, *, take_over: bool) -> Backup:
@@ -133,7 +150,7 @@ class Series:
                     continue
                 wishes, since, self._is_due = self._waiting(), self._now(), False
                 try:
-                    backup = await self._watched(take_over=any(wish.take_over for wish in wishes))
+                    archive, backup, survey = await self._watched(take_over=any(wish.take_over for wish in wishes))
                 except DatabaseError as error:
                     self._failures += 1
                     since, is_lasting = self._now(), isinstance(error, ForeignPlaceError)
@@ -141,22 +158,24 @@ class Series:
                     _answer(wishes, error)
                 else:
                     self._failures = 0
-                    self._listener.made(backup, self._spans)
+                    self._listener.made(backup, _sound_spans(archive, survey))
                     _answer(wishes, backup)
-                    self._begin_pruning(backup)
-                    self._begin_merging()
+                    self._tell_damage(archive, survey)
+                    if not self._is_resting:
+                        self._begin_chores(archive, backup)
         finally:
             _answer(self._wishes, ConsensusError("the backup was interrupted", hint="Try again in a moment."))
-            await cancel_all([self._pruning, self._merging])
+            await cancel_all([chore.task for chore in self._chores])
 
     def _waiting(self) -> list[_Wish]:
         return [wish for wish in self._wishes if not wish.answer.done()]
 
     # ---- one attempt -----------------------------------------------------------------------------
 
-    async def _watched(self, *, take_over: bool) -> Backup:
-        self.is_advancing = True
-        attempt, watch = asyncio.create_task(self._attempt(take_over=take_over)), asyncio.create_task(self._watch())
+    async def _watched(self, *, take_over: bool) -> tuple[Archive, Backup, Survey]:
+        self.is_advancing, pace = True, Pace()
+        attempt = asyncio.create_task(self._attempt(pace, take_over=take_over))
+        watch = asyncio.create_task(self._watch(pace))
         try:
             await asyncio.wait({attempt, watch}, return_when=asyncio.FIRST_COMPLETED)
             if watch.done():
@@ -166,32 +185,46 @@ class Series:
             self.is_advancing = False
             await cancel_all([attempt, watch])
 
-    async def _attempt(self, *, take_over: bool) -> Backup:
+    async def _attempt(self, pace: Pace, *, take_over: bool) -> tuple[Archive, Backup, Survey]:
         archive = await self._opened()
         backup = await creation.create(
-            self._cluster, archive, take_over=take_over, keep_seconds=self._terms.held, scheduled=self._scheduled
+            self._cluster,
+            archive,
+            take_over=take_over,
+            keep_seconds=self._terms.held,
+            scheduled=self._scheduled,
+            in_series=True,
+            progress=pace.tell,
         )
-        if self._spans and self._spans[-1][1] == Timeline(backup.timeline).time_of(backup.since):
-            self._spans = (*self._spans[:-1], (self._spans[-1][0], backup.time_us))
-        else:
-            self._spans = spans_of(await archive.backups())
-        return backup
+        return archive, backup, await archive.remembered()
 
     async def _opened(self) -> Archive:
-        """The archive. It is opened anew after a failure, and when somebody has emptied the place."""
+        """The archive. It is opened anew after a failure. Raises 58P01 if the destination is not the same place.
+
+        A folder whose mount is missing looks like a new place. Backups there would be lost with this machine.
+        """
         known = self._archive
-        if known is not None and not self._failures and await known.place.get(HEADER) is not None:
+        if known is not None and not self._failures and await known.is_there():
             return known
-        archive = await self._open_archive()
+        try:
+            archive = await self._open_archive()
+        except NoPlaceError as error:
+            raise self._not_the_place(error.message) from error
+        if self._place not in ("", archive.header.place):
+            raise self._not_the_place("the destination holds other backups than before")
         if known is not None and known.header == archive.header:
             return known  # it remembers the manifests
-        self._archive, self._spans = archive, ()
+        self._archive, self._place = archive, archive.header.place
         self._is_open.set()
-        self._listener.opened(archive.header.place)
+        self._listener.opened(self._place)
         return archive
 
-    async def _watch(self) -> None:
-        """Report a place that does not answer, until cancelled. An upload tells nothing of itself for minutes."""
+    def _not_the_place(self, message: str) -> QueryError:
+        anew = "RESET backup.destination and set it again" if self._scheduled else "start the command again"
+        return QueryError(message, "58P01", hint=f"A mount may be missing. To begin anew there, {anew}.")
+
+    async def _watch(self, pace: Pace) -> None:
+        """Report a place that does not answer, and an attempt that does not get on, until cancelled."""
         while True:
             await asyncio.sleep(PROBE_SECONDS)
             probe = asyncio.create_task(self._probe())
@@ -200,6 +233,8 @@ class Series:
                 if not probe.done():
                     self._report(StorageError(f"the place has not answered for {ANSWER_SECONDS:.0f} s"))
                 await probe
+                if (stall := pace.stall()) is not None:
+                    raise stall
                 self.is_advancing = True
             except StorageError as error:
                 self._report(error)
@@ -216,43 +251,52 @@ class Series:
         self._listener.failed(error, None)
         _answer(self._wishes, error)
 
-    # ---- pruning and merging ---------------------------------------------------------------------
+    # ---- beside the backups ----------------------------------------------------------------------
 
-    def _begin_pruning(self, newest: Backup) -> None:
-        """Prune beside the next backups, which must not wait for it."""
-        if self._pruning is not None and self._pruning.done():
-            self._pruning.result()  # a mistake of ours
-            self._pruning = None
-        if self._archive is not None and self._pruning is None and self._now() - self._pruned_at >= PRUNE_SECONDS:
-            self._pruned_at = self._now()
-            since = pruned_before(self._terms, newest.time_us, self._wall_us())
-            self._pruning = asyncio.create_task(self._prune(self._archive, since))
+    def _tell_damage(self, archive: Archive, survey: Survey) -> None:
+        """Tell of damage when it is found, and for as long as the newest backup depends on it."""
+        new, self._unusable = sorted(survey.unusable.keys() - self._unusable), set(survey.unusable)
+        if new:
+            self._listener.chore_ended(CHAIN, StorageError(survey.unusable[new[0]], "XX001"))
+        needed = chain(survey.usable, survey.usable[-1]) if archive.damaged and survey.usable else []
+        errors = (archive.damaged[backup.folder] for backup in needed if backup.folder in archive.damaged)
+        self._listener.chore_ended(CHAIN, next(errors, None))
+
+    def _begin_chores(self, archive: Archive, newest: Backup) -> None:
+        """The newest backup has just shown that the place is still this cluster's."""
+        self._full.begin(partial(self._finish_full, archive, newest))
+        since = pruned_before(self._terms, newest.time_us, self._wall_us())
+        self._pruning.begin(partial(self._prune, archive, since))
+        self._merging.begin(partial(merging.merge, archive))  # one that is under way also takes the new backups
+
+    async def _finish_full(self, archive: Archive, newest: Backup) -> None:
+        pace = Pace()
+        making = asyncio.create_task(
+            creation.finish_full(
+                self._cluster, archive, newest, scheduled=self._scheduled, progress=pace.tell, on_file=self._full.works
+            )
+        )
+        try:
+            while not (await asyncio.wait({making}, timeout=PROBE_SECONDS))[0]:
+                if (stall := pace.stall()) is not None:
+                    self._full.fails(stall)
+        finally:
+            await cancel_all([None if making.done() else making])
+        if (backup := making.result()) is not None:
+            self._listener.made(backup, _sound_spans(archive, await archive.remembered()))
 
     async def _prune(self, archive: Archive, since: int) -> None:
-        try:
-            removed = await upkeep.prune(archive, since)
-            known = self._spans
-            spans = spans_of(await archive.backups())
-        except DatabaseError as error:
-            self._listener.not_pruned(error)
-            return
-        if self._spans == known:  # else a backup has ended meanwhile, which the listing may lack
-            self._spans = spans
-        self._listener.pruned(removed, self._spans)
+        if removed := await upkeep.prune(archive, since):
+            self._listener.pruned(removed, _sound_spans(archive, await archive.remembered()))
 
-    def _begin_merging(self) -> None:
-        """Merge beside the next backups. A merge that is under way also takes those."""
-        if self._merging is not None and self._merging.done():
-            self._merging.result()  # a mistake of ours
-            self._merging = None
-        if self._archive is not None and self._merging is None:
-            self._merging = asyncio.create_task(self._merge(self._archive))
 
-    async def _merge(self, archive: Archive) -> None:
-        try:
-            await merging.merge(archive)
-        except DatabaseError as error:
-            self._listener.not_pruned(error)
+def _sound_spans(archive: Archive, survey: Survey) -> Spans:
+    """The times that can be restored without a backup in which damage was found."""
+    damaged, lost = archive.damaged, set[str]()
+    for backup in survey.usable:
+        if backup.folder in damaged or backup.base in lost:
+            lost.add(backup.id)
+    return spans_of([backup for backup in survey.usable if backup.id not in lost])
 
 
 def spans_of(backups: Sequence[Backup]) -> Spans:

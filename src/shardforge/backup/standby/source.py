@@ -48,8 +48,8 @@ class _Watched:
     async def part(self, name: str, start: int, length: int) -> bytes:
         return await _answer(self._place.part(name, start, length), self._is_hurried)
 
-    async def names(self, prefix: str = "") -> dict[str, int]:
-        return await _answer(self._place.names(prefix), self._is_hurried)
+    async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+        return await _answer(self._place.names(prefix, start), self._is_hurried)
 
     async def put(self, name: str, data: bytes) -> None:
         raise _only_read()

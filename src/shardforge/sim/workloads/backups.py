@@ -64,9 +64,9 @@ class MemoryPlace:
             raise StorageError(f"could not read {name}: it is not there")
         return self._objects[name][start : start + length]
 
-    async def names(self, prefix: str = "") -> dict[str, int]:
-        """List the objects whose names have the prefix, with their sizes."""
-        return {name: len(data) for name, data in self._objects.items() if name.startswith(prefix)}
+    async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+        """List the objects whose names have the prefix, from `start` on, with their sizes."""
+        return {name: len(data) for name, data in self._objects.items() if name.startswith(prefix) and name >= start}
 
     async def delete(self, names: Iterable[str]) -> None:
         """Remove those of the objects that exist."""

@@ -14,7 +14,7 @@ from random import Random
 
 import msgspec
 
-from shardforge.backup.archive import FORMAT, HEADER, Archive, Header
+from shardforge.backup.archive import FORMAT, HEADER, Archive, Header, Started
 from shardforge.backup.blocks import Codec
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -47,6 +47,8 @@ class FlakyPlace(MemoryPlace):
         self.away_until = self.hung_until = 0.0
         self.refused = ""
         """Writes fail if their names end with this, unless it is empty."""
+        self.full_seconds = 0.0
+        """A file of a full backup beside the others takes so long."""
         self._delay = partial(random.uniform, 0.0, DELAY_SECONDS_MAX)
         self._tokens = count()
         self._objects[HEADER] = msgspec.json.encode(_HEADER)
@@ -70,10 +72,19 @@ class FlakyPlace(MemoryPlace):
         if loop.time() < self.away_until:
             raise StorageError("the place is away")
 
+    def _is_beside(self, backup: str) -> bool:
+        started = self._objects.get(f"{backup}/started")
+        return started is not None and msgspec.json.decode(started, type=Started).beside
+
     async def put(self, name: str, data: bytes) -> None:
         """Store an object. The answer may be lost afterwards."""
         if self.refused and name.endswith(self.refused):
             raise StorageError("the place refuses that", "42501")
+        if name.endswith(".sfb") and self._is_beside(name.partition("/")[0]):
+            loop = asyncio.get_running_loop()
+            began = loop.time()
+            while loop.time() < began + self.full_seconds:  # noqa: ASYNC110 - a scene may move the end
+                await asyncio.sleep(0.1)
         try:
             await self._reach()
         except asyncio.CancelledError:
@@ -88,10 +99,10 @@ class FlakyPlace(MemoryPlace):
         await self._reach()
         return await super().get(name)
 
-    async def names(self, prefix: str = "") -> dict[str, int]:
-        """List the objects whose names have the prefix, with their sizes."""
+    async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
+        """List the objects whose names have the prefix, from `start` on, with their sizes."""
         await self._reach()
-        return await super().names(prefix)
+        return await super().names(prefix, start)
 
     async def delete(self, names: Iterable[str]) -> None:
         """Remove those of the objects that exist."""

@@ -122,6 +122,7 @@ function showSchedule(backups) {
     const to = backups.destination ? ` to ${backups.destination}` : "";
     lines.push(["", `Every ${duration(backups.every_seconds)}${to}`]);
     if (backups.failing_since) lines.push(["bad", `Failing since ${time(backups.failing_since)}`]);
+    if (backups.failing_chores.length) lines.push(["bad", `Failing beside the backups: ${backups.failing_chores.join(", ")}`]);
     for (const span of backups.moments.slice(-SPANS_SHOWN)) {
       lines.push(["quiet", `Can be restored: ${time(span.from)}${span.from === span.to ? "" : ` to ${time(span.to)}`}`]);
     }

@@ -1,0 +1,27 @@
+"""Reads a stored backup to learn whether it is whole. `verify` does that, and a merge before it replaces its parts."""
+
+from __future__ import annotations
+
+from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.gauge import Progress, silent
+from shardforge.errors import DatabaseError
+
+
+async def problem_of(
+    archive: Archive, backup: Backup, progress: Progress = silent, done: int = 0, total: int = 0
+) -> str:
+    """Read a backup, and return the first thing that is wrong with it."""
+    problem = ""
+    for file in backup.files:
+        try:
+            where = f"{backup.id}/{file.name}"
+            count = 0
+            for block in (await archive.index(where, file.size)).blocks:
+                count += len(await archive.pairs(where, block))
+                progress(done + block.offset + block.length, total)
+            if count != file.count:
+                problem = problem or f"{where} has {count} versions, not {file.count}"
+        except DatabaseError as error:
+            problem = problem or error.message
+        done += file.size
+    return problem

@@ -1,0 +1,97 @@
+"""What a process remembers of the folders at a place, so that it need not list them all for each backup.
+
+Several listings of one process may be under way at once. For each folder, the one that has begun last counts.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, Generic, NamedTuple, TypeVar
+
+_ID: Final = r"\d{8}T\d{6}\.\d{6}Z"
+_OWN_NAME: Final = re.compile(rf"({_ID})/(merged-\d\d-\w+-\1/)?\w+(\.sfb)?")
+_MERGED: Final = re.compile(rf"({_ID})/merged-(\d\d)-\w+-\1")
+_END: Final = "\U0010ffff"
+
+T = TypeVar("T")
+
+
+class Stray(NamedTuple):
+    """The files of a merge that has no manifest. It is under way, or was interrupted."""
+
+    level: int
+    names: list[str]
+
+
+class Names(NamedTuple):
+    """The objects in the folder of one backup's id."""
+
+    sizes: dict[str, int]
+    manifests: list[str]
+    strays: list[Stray]
+    is_unfinished: bool
+    """Whether it has files of ours, but no manifest."""
+
+
+def by_folder(listed: Mapping[str, int]) -> dict[str, Names]:
+    """Sort a listing into its folders. It may be long, so a thread does this."""
+    folders: dict[str, dict[str, int]] = {}
+    for name, size in listed.items():
+        folder, slash, _ = name.partition("/")
+        if slash:
+            folders.setdefault(folder, {})[name] = size
+    return {folder: _names(sizes) for folder, sizes in folders.items()}
+
+
+def _names(sizes: dict[str, int]) -> Names:
+    parents: dict[str, list[str]] = {}
+    for name in sizes:
+        parents.setdefault(name.rpartition("/")[0], []).append(name)
+    manifests = sorted(name for parent in parents if (name := f"{parent}/manifest") in sizes)
+    strays = [
+        Stray(int(match[2]), names)
+        for parent, names in parents.items()
+        if f"{parent}/manifest" not in sizes and (match := _MERGED.fullmatch(parent))
+    ]
+    return Names(sizes, manifests, strays, not manifests and any(map(_OWN_NAME.fullmatch, sizes)))
+
+
+class Scope(NamedTuple):
+    """The folders that a listing covers, with both ends."""
+
+    first: str = ""
+    last: str = _END
+
+    def has(self, folder: str) -> bool:
+        """Whether the listing covers a folder."""
+        return self.first <= folder <= self.last
+
+
+class Listing(Generic[T]):
+    """The latest knowledge of each folder."""
+
+    def __init__(self) -> None:
+        self.folders: dict[str, T] = {}
+        """This is replaced and never changed, so a thread may read it."""
+        self._begun = 0
+        self._overtaken: dict[int, list[Scope]] = {}
+        """For each listing under way, what later ones have covered meanwhile."""
+
+    async def renew(self, scope: Scope, look: Callable[[], Awaitable[Mapping[str, T]]]) -> None:
+        """Replace the folders of a scope by those that `look` finds."""
+        self._begun = number = self._begun + 1
+        overtaken = self._overtaken[number] = []
+        try:
+            found = await look()
+        finally:
+            del self._overtaken[number]
+
+        def counts(folder: str) -> bool:
+            return scope.has(folder) and not any(later.has(folder) for later in overtaken)
+
+        kept = {folder: one for folder, one in self.folders.items() if not counts(folder)}
+        self.folders = kept | {folder: one for folder, one in found.items() if counts(folder)}
+        for other, scopes in self._overtaken.items():
+            if other < number:
+                scopes.append(scope)
