@@ -7,6 +7,7 @@ import re
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
@@ -16,8 +17,8 @@ from playwright.sync_api import Page, expect, sync_playwright
 from shardforge import __version__
 from shardforge.versions import NEWEST
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.commands import command
-from tests.e2e.servers import free_port
+from tests.e2e.commands import command, command_at
+from tests.e2e.servers import ServerProcess, free_port
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 MARKUP = "<script>window.broken=1</script><img src=x onerror=broken=1>"
@@ -109,3 +110,40 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
     assert page.locator("main script, main img").count() == 0
     page.get_by_role("button", name="Log out").click()
     expect(page.get_by_label("Password")).to_be_visible()
+
+
+@pytest.mark.slow
+def test_an_operator_sees_a_standby_and_backups_that_fail(tmp_path: Path, port: int, page: Page) -> None:
+    first = ServerProcess(tmp_path / "first")
+    second = ServerProcess(tmp_path / "second", arguments=("--metrics-port", str(port)))
+    place, role, faults = tmp_path / "place", page.locator("#role"), []
+    page.on("pageerror", lambda error: faults.append(error.message))
+    with ExitStack() as undo:
+        for node in (first, second):
+            undo.callback(node.kill)
+            node.start()
+        command_at(first, "backup", "create", place).check_returncode()
+        command_at(second, "standby", "follow", place, "--delay", "1s").check_returncode()
+        page.goto(f"http://127.0.0.1:{port}/")
+        page.get_by_role("button", name="Log in").click()
+        expect(role).to_contain_text(f"It follows {place}. It has the commits up to")
+        expect(page.locator("#backups")).to_contain_text("no backups until it is promoted")
+        expect(page.locator("#backups .note")).to_be_hidden()
+        photograph(page, "standby")
+        place.rename(tmp_path / "away")
+        expect(role).to_have_class("bad")
+        photograph(page, "standby-failing")
+        (tmp_path / "away").rename(place)
+
+        command_at(second, "standby", "promote", "--take-over").check_returncode()
+        expect(role).to_be_hidden()
+        expect(page.locator("#backups")).to_contain_text("Can be restored")
+        photograph(page, "backups")
+        command_at(first, "backup", "create", place, "--take-over").check_returncode()
+        with second.connect() as connection:
+            connection.execute("ALTER SYSTEM SET backup.every = '1s'")
+        expect(page.locator("#backups")).to_contain_text("another cluster")
+        command_at(second, "standby", "demote", "--no-backup").check_returncode()
+        expect(role).to_contain_text("This cluster is demoted")
+        photograph(page, "demoted")
+    assert faults == []

@@ -128,6 +128,9 @@ function showSchedule(backups) {
     }
     if (error) lines.push([backups.failing_since ? "bad" : "quiet", `Last error, ${time(error.at)}: ${error.message ?? error.sqlstate}`]);
   }
+  const rests = backups?.state === "standby" || backups?.state === "demoted";
+  if (rests) lines.push(["quiet", "This cluster schedules no backups until it is promoted."]);
+  $("#backups .note").hidden = rests;
   showRows($("#backups .schedule"), lines, (line) => line.join(), ([kind, text]) => element("p", kind, text), () => {});
 }
 
