@@ -25,6 +25,7 @@ _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
 _HINT: Final = (
     "Give each cluster a place of its own. If this cluster has replaced the other one, as after a restore,"
     " make one backup with `shardforge backup create --take-over`."
+    " If the other one has replaced this one, stop the writes here with `shardforge standby demote --no-backup`."
 )
 
 log = logging.getLogger("shardforge.backup")

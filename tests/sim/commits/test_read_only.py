@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
@@ -206,6 +207,32 @@ def test_a_bulk_load_ends_before_the_writes_stop_or_not_at_all(is_committing: bo
     run_scene(scene, nodes=4, configure=streaming)
 
 
+def role_unreadable() -> AbstractContextManager[object]:
+    read_latest = Coordinator.read_latest
+
+    async def damaged(coordinator: Coordinator, key: bytes) -> bytes | None:
+        if key == system_settings._ROW:
+            raise StorageError("data is damaged", "XX001")
+        return await read_latest(coordinator, key)
+
+    return patch.object(Coordinator, "read_latest", damaged)
+
+
+@pytest.mark.interpreted
+def test_a_process_that_cannot_read_a_new_role_takes_no_write() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await cluster.session(1)
+        with role_unreadable():
+            await system_settings.read_settings(cluster[1].instance)
+            await client.run("CREATE TABLE t (n int)")  # it still knows its role
+            with pytest.raises(StorageError):
+                await become(cluster, ClusterRole.DEMOTED)
+            assert await client.outcome("INSERT INTO t VALUES (1)") == "25006"
+        await until(lambda: cluster[1].instance.live.role is ClusterRole.DEMOTED)
+
+    run_scene(scene, nodes=1, shards=1)
+
+
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("version", "role", "meanwhile", "afterwards"),
@@ -218,19 +245,12 @@ def test_a_bulk_load_ends_before_the_writes_stop_or_not_at_all(is_committing: bo
 def test_a_process_that_cannot_read_its_role_tries_again_and_takes_no_write_in_doubt(
     version: ClusterVersion, role: ClusterRole, meanwhile: str, afterwards: str
 ) -> None:
-    read_latest = Coordinator.read_latest
-
-    async def damaged(coordinator: Coordinator, key: bytes) -> bytes | None:
-        if key == system_settings._ROW:
-            raise StorageError("data is damaged", "XX001")
-        return await read_latest(coordinator, key)
-
     async def scene(cluster: Cluster) -> None:
         node = cluster[1]
         await (await cluster.session(1)).run("CREATE TABLE t (n int)", "ALTER SYSTEM SET max_connections = 7")
         if role is not ClusterRole.PRIMARY:
             await become(cluster, role)
-        with patch.object(Coordinator, "read_latest", damaged):
+        with role_unreadable():
             await cluster.restart(1)
             await asyncio.sleep(1)
             client = await cluster.session(1)
