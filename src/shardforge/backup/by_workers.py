@@ -190,6 +190,10 @@ class FileLanding:
         self._came: dict[int, int] = {}
         """The bytes that each attempt to restore has brought to this node."""
 
+    def is_worth_files(self, size: int) -> bool:
+        """Whether a backup of this many bytes may have enough rows for a worker."""
+        return size > _small_bytes(self._workers)
+
     def takes(self, attempt: int, size: int) -> bool:
         """Count a page of a restore, and return whether it is one for a worker. `size` is without compression."""
         if not self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
@@ -206,7 +210,7 @@ class FileLanding:
         if not self.takes(attempt, size_of(data)):
             return await self._write_here(new_rows(data, keys), check)
         try:
-            return await self._write(attempt, plan, data, new_marks(data, keys), check)
+            return await self._write(attempt, plan, keys, data, check)
         except StorageError as error:
             if error.sqlstate not in _OF_THIS_NODE:
                 raise
@@ -223,8 +227,9 @@ class FileLanding:
         return len(writes)
 
     async def _write(
-        self, attempt: int, plan: Plan, data: bytes, ahead: Marks, check: Callable[[], Awaitable[None]]
+        self, attempt: int, plan: Plan, keys: Keys, data: bytes, check: Callable[[], Awaitable[None]]
     ) -> int:
+        ahead = new_marks(data, keys)
         async with self._turn:
             kept = self._waiting.take(attempt)
             if kept is None and not self._workers.available:
@@ -233,7 +238,9 @@ class FileLanding:
 
             async def store() -> int:
                 if kept is None:
-                    await work.begin(RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain))
+                    await work.begin(
+                        RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain, keys.left_out)
+                    )
                 await self._make_room(ahead)
                 return await self._store(work, data, check)
 

@@ -4,19 +4,21 @@ Each backup is a sorted run of versions. They are read side by side, a block at 
 all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
 Only the catalog is read that way, and the rows for a cluster of release 0.4.0. Others get blocks (`cutting`).
 A backup may be merged and removed while it is read. Reading then goes on in the merged one, behind the last key.
+A standby reads the `Changes` of one backup in the same way.
 """
 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from datetime import datetime
 from typing import TypeVar
 
-from shardforge.backup.archive import Archive, Backup, File, chain, moments, timeline_of
-from shardforge.backup.blocks import Block
+from shardforge.backup.archive import Archive, Backup, chain, moments, timeline_of
+from shardforge.backup.blocks import Block, Pairs
 from shardforge.backup.cutting import Outlook, Source, pages_of
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Bounds, Timestamp
@@ -34,32 +36,131 @@ _AHEAD = 4
 """This many blocks of all backups are read ahead, and at least one of each."""
 
 
-class State:
-    """The state of a cluster at a moment. Made by `find`."""
+class UnreadableError(StorageError):
+    """A file of a backup could not be read. The fault may be the file's, or that of the whole place."""
 
-    def __init__(self, archive: Archive, backups: Sequence[Backup], at: Timestamp) -> None:
+    folder = ""
+    """The folder of that backup."""
+
+
+class _Reading(ABC):
+    """What some backups say of each key at a moment."""
+
+    def __init__(self, archive: Archive, backups: Sequence[Backup], after: int, at: Timestamp) -> None:
+        """Keys whose newest version is not later than `after` are left out."""
         self.backups = backups
-        """A full one, and those that continue it."""
         self.at = at
         self._archive = archive
+        self._after = after
         self._runs = self._new_runs()
 
     def _new_runs(self) -> list[_Run]:
         ahead = max(1, _AHEAD // len(self.backups))
-        return [_Run(self._archive, backup, self.at, ahead) for backup in self.backups]
+        return [_Run(self._archive, backup, self._after, self.at, ahead) for backup in self.backups]
+
+    @abstractmethod
+    def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
+        """The backups to read if `last` has the moment; none if it does not serve."""
 
     async def _find_again(self) -> bool:
         """After a failed read: turn to the merged backups that have replaced some. Returns whether there are any."""
         backups = await self._archive.backups()
-        last = next((backup for backup in backups if backup.stands_for(self.backups[-1].id)), None)
-        if last is None or not last.has(self.at):
+        if {backup.folder for backup in self.backups} <= {backup.folder for backup in backups}:
             return False
-        found = chain(backups, last)
-        if [backup.folder for backup in found] == [backup.folder for backup in self.backups]:
+        lasts = (one for one in backups if one.stands_for(self.backups[-1].id) and one.has(self.at))
+        found = next(filter(None, (self._needed(backups, last) for last in lasts)), None)
+        if found is None:
             return False
         self.backups = found
         self._runs = self._new_runs()
         return True
+
+    async def _lasting(
+        self, read: Callable[[bytes], AsyncGenerator[tuple[T, bytes], None]], behind: bytes
+    ) -> AsyncGenerator[tuple[T, bytes], None]:
+        """The parts that `read` yields behind a key, each with its last key. After a merge it is called again."""
+        while True:
+            try:
+                async with aclosing(read(behind)) as parts:
+                    async for part, behind in parts:
+                        yield part, behind
+            except StorageError:
+                if not await self._find_again():
+                    raise
+            else:
+                return
+
+    async def versions(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Versions, None]:
+        """The keys in these spans, which are in order and apart; only those after `behind`."""
+        async with aclosing(self._lasting(lambda key: _merged(self._runs, _left(spans, key)), behind)) as parts:
+            async for part, _ in parts:
+                yield part
+
+    def blocks(
+        self, spans: Sequence[Bounds], behind: bytes, page_bytes: int
+    ) -> AsyncGenerator[tuple[Blocks, bytes], None]:
+        """The rows as pages of about that size, each with its last key. They may have rows outside the spans."""
+
+        async def read(key: bytes) -> AsyncGenerator[tuple[Blocks, bytes], None]:
+            wanted = [await run.wanted(_left(spans, key)) for run in self._runs]
+            sources = [run.packed(blocks) for run, blocks in zip(self._runs, wanted, strict=True)]
+            outlook = Outlook([block for _, block in wanted[0]])
+            async with aclosing(pages_of(sources, self._archive.run, key, page_bytes)) as pages:
+                async for page, high in pages:
+                    yield Blocks(self.at, page, outlook.after(high), self._after), high
+
+        return self._lasting(read, behind)
+
+
+class Changes(_Reading):
+    """The keys that one backup shows as changed after a timestamp, each as it is at a later one."""
+
+    def __init__(self, archive: Archive, backup: Backup, after: Timestamp, at: Timestamp) -> None:
+        super().__init__(archive, [backup], after, at)
+
+    def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
+        return [last] if tells_changes(last, max(self._after, self.backups[0].after)) else []
+
+    async def written(self, span: Bounds) -> AsyncGenerator[Rows, None]:
+        """Every row that was written in a span, also those that were replaced. After a merge some may come twice."""
+
+        async def read(_: bytes) -> AsyncGenerator[tuple[Rows, bytes], None]:
+            async with aclosing(self._runs[0].pairs([span])) as blocks:
+                async for pairs in blocks:
+                    first, end = (bisect_left(pairs, (edge,)) for edge in mvcc.history_span(*span))
+                    found = mvcc.all_pairs(pairs[first:end], self._after, self.at)
+                    yield [(mvcc.key_of(key), value) for key, value in found if mvcc.is_row(key)], b""
+
+        async with aclosing(self._lasting(read, b"")) as parts:
+            async for rows, _ in parts:
+                yield rows
+
+    async def sample(self, spans: Sequence[Bounds]) -> list[bytes]:
+        """The first and the last key of each block that may have keys of the spans. No block is read."""
+        while True:
+            try:
+                wanted = await self._runs[0].wanted(spans)
+            except StorageError:
+                if not await self._find_again():
+                    raise
+            else:
+                return [mvcc.key_of(edge) for _, block in wanted for edge in (block.first, block.last)]
+
+
+def tells_changes(backup: Backup, after: int) -> bool:
+    """Whether a backup has every key that has changed since a moment. A full one lacks deletions before `since`."""
+    return backup.since <= after or 0 < backup.after <= after
+
+
+class State(_Reading):
+    """The state of a cluster at a moment. Made by `find`."""
+
+    def __init__(self, archive: Archive, backups: Sequence[Backup], at: Timestamp) -> None:
+        """`backups` are a full one, and those that continue it."""
+        super().__init__(archive, backups, 1, at)
+
+    def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
+        return chain(usable, last)
 
     @classmethod
     async def find(cls, archive: Archive, at: Timestamp | None, within_us: int = 0) -> State:
@@ -101,64 +202,17 @@ class State:
 
     async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
         """(key, value) of the rows in these spans, which are in order and apart; only keys after `behind`."""
-        while True:
-            try:
-                async with aclosing(_merged(self._runs, _left(spans, behind))) as parts:
-                    async for part in parts:
-                        behind = next(reversed(part))
-                        yield [(key, value) for key, value in part.items() if value is not None]
-            except StorageError:
-                if not await self._find_again():
-                    raise
-            else:
-                return
-
-    async def blocks(
-        self, spans: Sequence[Bounds], behind: bytes, page_bytes: int
-    ) -> AsyncGenerator[tuple[Blocks, bytes], None]:
-        """The same rows as pages of about that size, each with its last key. They may have rows outside the spans."""
-        while True:
-            try:
-                wanted = [await run.wanted(_left(spans, behind)) for run in self._runs]
-                sources = [run.packed(blocks) for run, blocks in zip(self._runs, wanted, strict=True)]
-                outlook = Outlook([block for _, block in wanted[0]])
-                async with aclosing(pages_of(sources, self._archive.run, behind, page_bytes)) as pages:
-                    async for page, high in pages:
-                        behind = high
-                        yield Blocks(self.at, page, outlook.after(high)), high
-            except StorageError:
-                if not await self._find_again():
-                    raise
-            else:
-                return
-
-
-async def changes_since(
-    archive: Archive, backup: Backup, after: Timestamp, at: Timestamp, spans: Sequence[Bounds]
-) -> AsyncGenerator[Versions, None]:
-    """The keys in the spans that one backup shows as changed after a timestamp, each as it is at a later one."""
-    async with aclosing(_Run(archive, backup, at, _AHEAD).read(spans, after)) as parts:
-        async for part in parts:
-            yield part
-            await yield_now()
-
-
-async def values_since(archive: Archive, backup: Backup, after: Timestamp, at: Timestamp, span: Bounds) -> list[bytes]:
-    """Every value that one backup shows as written in a small span after a timestamp, and up to a later one."""
-    values: list[bytes] = []
-    for name, block in await _Run(archive, backup, at, 1).wanted([span]):
-        pairs = await archive.pairs(name, block)
-        first, end = (bisect_left(pairs, (edge,)) for edge in mvcc.history_span(*span))
-        values += [value for key, value in mvcc.all_pairs(pairs[first:end], after, at) if mvcc.is_row(key)]
-    return values
+        async with aclosing(self.versions(spans, behind)) as parts:
+            async for part in parts:
+                yield [(key, value) for key, value in part.items() if value is not None]
 
 
 def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
     return [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
 
 
-async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
-    """What the newest of some backups says of each key in the spans, in parts that are not empty."""
+async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[tuple[Versions, bytes], None]:
+    """What the newest of some backups says of each key in the spans, in parts, each with its last key."""
     fronts = [_Front(run.read(spans)) for run in runs]
     try:
         while True:
@@ -176,7 +230,7 @@ async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerat
                 for part in parts:  # older ones first
                     every.update(part)
                 merged = dict(sorted(every.items()))
-            yield merged
+            yield merged, min(known)
             await yield_now()  # it may run in a node, beside its clients
     finally:
         for front in fronts:
@@ -216,21 +270,38 @@ class _Front:
 class _Run:
     """One backup's part in a state."""
 
-    def __init__(self, archive: Archive, backup: Backup, at: Timestamp, ahead: int) -> None:
+    def __init__(self, archive: Archive, backup: Backup, after: int, at: Timestamp, ahead: int) -> None:
         """`ahead` is the number of blocks that are read before they are needed."""
         self._archive = archive
         self._backup = backup
+        self._after = after
         self._at = at
         self._ahead = ahead
         self.wanted_bytes = self.done_bytes = 0
         """The bytes that the last read wanted, and those that it has done."""
         self._indexes: dict[str, Sequence[Block]] = {}
 
-    async def _blocks(self, file: File) -> tuple[str, Sequence[Block]]:
-        name = f"{self._backup.id}/{file.name}"
-        if name not in self._indexes:
-            self._indexes[name] = (await self._archive.index(name, file.size)).blocks
-        return name, self._indexes[name]
+    @contextmanager
+    def _naming_the_backup(self) -> Iterator[None]:
+        try:
+            yield
+        except StorageError as error:
+            named = UnreadableError(error.message, error.sqlstate, detail=error.detail, hint=error.hint)
+            named.folder = self._backup.folder
+            raise named from error
+
+    async def _indexes_from(self, start: bytes) -> list[tuple[str, Sequence[Block]]]:
+        """The files that may have versions from `start` on, with their blocks. The catalog is in the last ones."""
+        found = []
+        for file in reversed(self._backup.files):
+            name = f"{self._backup.id}/{file.name}"
+            if name not in self._indexes:
+                with self._naming_the_backup():
+                    self._indexes[name] = (await self._archive.index(name, file.size)).blocks
+            found.append((name, blocks := self._indexes[name]))
+            if blocks and blocks[0].first < start:
+                break
+        return found[::-1]
 
     async def wanted(self, spans: Sequence[Bounds]) -> list[tuple[str, Block]]:
         """The blocks that may have keys of the spans, each with its file."""
@@ -238,8 +309,7 @@ class _Run:
         ends = [end for _, end in edges]
         wanted: list[tuple[str, Block]] = []
         before = b""
-        for file in self._backup.files:
-            name, blocks = await self._blocks(file)
+        for name, blocks in await self._indexes_from(edges[0][0]) if edges else ():
             for block in blocks:
                 at = bisect_right(ends, block.first)  # the first span that does not end before it
                 if at < len(edges) and edges[at][0] <= block.last and not _is_passed_over(block, before, self._at):
@@ -258,7 +328,8 @@ class _Run:
                 while len(coming) <= self._ahead and position + len(coming) < len(wanted):
                     name, block = wanted[position + len(coming)]
                     coming.append(asyncio.ensure_future(fetch(name, block)))
-                found = await coming.pop(0)
+                with self._naming_the_backup():
+                    found = await coming.pop(0)
                 self.done_bytes += wanted[position][1].length
                 yield wanted[position][1], found
         finally:
@@ -271,13 +342,19 @@ class _Run:
             async for found in blocks:
                 yield found
 
-    async def read(self, spans: Sequence[Bounds], after: int = 1) -> AsyncGenerator[Versions, None]:
-        """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
-        done = b""
+    async def pairs(self, spans: Sequence[Bounds]) -> AsyncGenerator[Pairs, None]:
+        """Yield the versions of the blocks that may have keys of the spans."""
         async with aclosing(self._fetched(await self.wanted(spans), self._archive.pairs)) as blocks:
             async for _, pairs in blocks:
+                yield pairs
+
+    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
+        """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
+        done = b""
+        async with aclosing(self.pairs(spans)) as blocks:
+            async for pairs in blocks:
                 for start in range(0, len(pairs), PAIRS_A_TURN):
-                    newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], after, self._at, done)
+                    newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], self._after, self._at, done)
                     if newest:
                         done = mvcc.key_of(newest[-1][0])
                         rows = {key[1:-8]: value if key[-1] & 1 else None for key, value in newest}

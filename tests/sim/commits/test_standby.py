@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from shardforge.backup import state
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.merging import merge
-from shardforge.backup.standby import applying, conflicts
-from shardforge.backup.standby.record import Record, ask_promotion, begin_following, read_record, wait_for_promotion
+from shardforge.backup.merging import merge, remove_superseded
+from shardforge.backup.plan import Selection
+from shardforge.backup.recovery import restore
+from shardforge.backup.standby import applying, conflicts, follower, troubles
+from shardforge.backup.standby.record import Record, ask_promotion, read_record, wait_for_promotion
+from shardforge.backup.standby.roles import Roles
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.sim.clients import rows_of
 from shardforge.sim.cluster import SimNode, end_all
@@ -22,8 +27,11 @@ from shardforge.sim.run import play, simulate
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sim.workloads.standby import leftovers
 from shardforge.sim.world import World
+from shardforge.sql.catalog import purge
 from shardforge.sql.ddl.backfill import by_workers
+from shardforge.txn.coordinator import Transaction
 from tests.sim.mutation import mutated
+from tests.unit.sql.session.test_changefeed import follow as feed_of_t
 
 Scene = Callable[["Pair"], Awaitable[None]]
 
@@ -34,10 +42,10 @@ class Pair:
     def __init__(self) -> None:
         self.archive = memory_archive()
         worlds = World(1), World(2)
-        worlds[1].places["place"] = self._open
+        worlds[1].places["/place"] = self._open
         self.nodes = [SimNode(worlds[0], 1, 1), SimNode(worlds[1], 1, 1, streaming=True)]
 
-    async def _open(self) -> Archive:
+    async def _open(self, *_: str) -> Archive:
         return self.archive
 
     async def start(self) -> None:
@@ -55,7 +63,19 @@ class Pair:
         return await create(LocalCluster(self.first.instance), self.archive, **{"keep_seconds": 600.0, **options})
 
     async def follow(self, delay_seconds: float = 0.0) -> None:
-        await begin_following(self.standby.instance, "place", "", delay_seconds)
+        await Roles(self.standby.instance, self._open).follow("/place", "", delay_seconds)
+
+    async def moment(self) -> int:
+        oracle = self.first.coordinator.oracle
+        return oracle.timeline.time_of(await oracle.next())
+
+    async def reader(self, query: str) -> Any:
+        """A client of the standby that has read, and stays in its transaction."""
+        reader = self.nodes[1].connect()
+        await reader.log_in()
+        await reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        await reader.execute(query)
+        return reader
 
     async def until(self, holds: Callable[[Record], object]) -> Record:
         async with asyncio.timeout(60):
@@ -70,6 +90,12 @@ class Pair:
         record = await self.until(lambda record: record.applied == backup.until or record.error)
         assert not record.error
 
+    async def pass_on_the_purge(self) -> None:
+        """The first cluster purges what a backup has seen dropped, and the next backup tells that."""
+        await self.pass_on("SELECT 1")
+        await leftovers(self.first.instance)
+        await self.pass_on("SELECT 1")
+
     async def assert_same(self, *queries: str) -> None:
         for query in queries:
             assert await rows_of(self.standby, query) == await rows_of(self.first, query), query
@@ -77,7 +103,9 @@ class Pair:
     async def promote(self, to_us: int = 0) -> Record:
         await ask_promotion(self.standby.coordinator, to_us)
         async with asyncio.timeout(20):
-            return await wait_for_promotion(self.standby.instance)
+            last = await wait_for_promotion(self.standby.instance)
+        await Roles(self.standby.instance, self._open).promote()  # it only allows the writes
+        return last
 
 
 def on_a_pair(scene: Scene) -> Callable[[], None]:
@@ -100,10 +128,10 @@ async def test_a_delayed_standby_is_promoted_to_a_moment_inside_a_backup(pair: P
     await pair.run("CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t DEFAULT VALUES")
     first = await pair.back_up()
     await pair.follow(delay_seconds=5)
+    assert "as old as the delay" in (await pair.until(lambda record: record.error)).error
     await pair.until(lambda record: record.applied == first.until)
     await pair.run("INSERT INTO t DEFAULT VALUES")
-    oracle = pair.first.coordinator.oracle
-    moment_us = oracle.timeline.time_of(await oracle.next())
+    moment_us = await pair.moment()
     await pair.run("INSERT INTO t SELECT FROM generate_series(1, 100); DELETE FROM t")
     second = await pair.back_up()
     assert (await pair.until(lambda record: record.newest_us == second.time_us)).applied == first.until
@@ -169,16 +197,25 @@ def test_rows_of_unfinished_ddl_stay_until_it_ends_or_the_standby_is_promoted(en
 
 
 @pytest.mark.slow
-@on_a_pair
-async def test_a_reader_holds_up_ddl_only_for_a_while(pair: Pair) -> None:
+@pytest.mark.parametrize("change", ["DROP TABLE t CASCADE", "DROP INDEX CONCURRENTLY i", "ALTER TABLE t RENAME n TO m"])
+def test_a_reader_holds_up_only_ddl_that_it_cannot_bear_and_only_for_a_while(change: str) -> None:
+    on_a_pair(lambda pair: a_reader_meets_ddl(pair, change))()
+
+
+async def a_reader_meets_ddl(pair: Pair, change: str) -> None:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
-    reader = pair.nodes[1].connect()
-    await reader.log_in()
-    await reader.execute("BEGIN")
-    await reader.execute("SELECT * FROM t")
+    reader = await pair.reader("SELECT * FROM t")
     began = asyncio.get_running_loop().time()
-    await pair.pass_on("DROP TABLE t")
+    await pair.pass_on(
+        "GRANT SELECT ON t TO PUBLIC; COMMENT ON TABLE t IS 'c'; INSERT INTO t VALUES (2);"
+        "CREATE INDEX CONCURRENTLY i ON t (n); CREATE TABLE child () INHERITS (t); ALTER TABLE t SET (fillfactor = 50)"
+    )
+    assert asyncio.get_running_loop().time() - began < conflicts.GRACE_SECONDS
+    await reader.execute("SET LOCAL enable_seqscan = off")
+    assert [tuple(map(int, row)) for row in await rows_of(reader, "SELECT n FROM ONLY t WHERE n > 0")] == [(1,)]
+    began = asyncio.get_running_loop().time()
+    await pair.pass_on(change)
     assert asyncio.get_running_loop().time() - began > conflicts.GRACE_SECONDS
     with pytest.raises(DatabaseError):
         await reader.execute("SELECT 1")
@@ -198,13 +235,294 @@ async def test_a_damaged_backup_is_told_and_a_silent_place_holds_up_no_promotion
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("fault", ["damaged", "missing"])
+@pytest.mark.parametrize("standby", ["follows", "lands", "is promoted"])
+def test_a_later_full_backup_takes_a_standby_past_a_file_that_cannot_be_read(fault: str, standby: str) -> None:
+    async def scene(pair: Pair) -> None:
+        await pair.run("CREATE TABLE t AS SELECT generate_series(1, 9) n")
+        first = await pair.back_up()
+        if standby != "lands":
+            await pair.follow()
+            await pair.until(lambda record: record.applied == first.until)
+        await pair.follow(delay_seconds=3600)
+        await pair.run("DELETE FROM t WHERE n < 3")
+        bad = await pair.back_up()
+        name = f"{bad.id}/{bad.files[0].name}"
+        data = await pair.archive.place.get(name)
+        await (
+            pair.archive.place.put(name, b"?" + data[1:]) if fault == "damaged" else pair.archive.place.delete([name])
+        )
+        await pair.run("DELETE FROM t WHERE n = 5")
+        await pair.back_up()
+        if standby != "is promoted":
+            await pair.follow()
+            await pair.until(lambda record: f"backup {bad.id} cannot be applied" in record.error)
+        await pair.back_up(full=True)
+        await pair.run("INSERT INTO t VALUES (10)")
+        last = await pair.back_up()
+        if standby != "is promoted":
+            await pair.until(lambda record: record.applied == last.until and not record.error)
+        promoted = await pair.promote()
+        assert (promoted.applied, promoted.error) == (last.until, "")
+        await pair.assert_same("SELECT n FROM t ORDER BY n")
+
+    on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_file_that_was_mended_is_read_again(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
+    with patch.object(pair.archive.place, "part", side_effect=StorageError("archived", "42501")):
+        backup = await pair.back_up()
+        await pair.until(lambda record: "cannot be applied: archived" in record.error)
+    await asyncio.sleep(troubles.DAMAGE_SECONDS)
+    await pair.until(lambda record: record.applied == backup.until and not record.error)
+
+
+@contextmanager
+def slowed(seconds: float) -> Iterator[asyncio.Event]:
+    """Let a step's transaction take a while, as if its backup were large. The event tells that it has begun."""
+    reading, has_begun = state.Changes.versions, asyncio.Event()
+
+    async def versions(changes: state.Changes, spans: Any) -> Any:
+        async with aclosing(reading(changes, spans)) as parts:
+            async for part in parts:
+                yield part
+                if spans is applying._ROWS:
+                    has_begun.set()
+                    await asyncio.sleep(seconds)
+
+    with patch.object(state.Changes, "versions", versions):
+        yield has_begun
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_promotion_to_the_present_moment_does_not_wait_for_the_running_step(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT generate_series(1, 9) n")
+    await pair.run("DELETE FROM t WHERE n > 1; CREATE TABLE loaded AS SELECT generate_series(1, 500) n")
+    with slowed(3600) as is_reading:
+        await pair.back_up()
+        await is_reading.wait()
+        record = await read_record(pair.standby.coordinator)
+        async with asyncio.timeout(5):
+            assert (await pair.promote(record.applied_us)).applied == record.applied
+    assert await rows_of(pair.standby, "SELECT count(*), to_regclass('loaded') FROM t") == [(9, None)]
+    assert await leftovers(pair.standby.instance) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "error", [StorageError("disk is full", "53100"), NetworkError("no disk", "08006"), KeyError(7)]
+)
+def test_a_failure_that_lasts_is_told_and_ends_a_promotion(error: Exception) -> None:
+    async def scene(pair: Pair) -> None:
+        await pair.follow()
+        await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
+        await pair.run("INSERT INTO t VALUES (2)")
+        get, told = pair.archive.place.get, str(error.args[0])
+        with patch.object(applying, "write_definitions", side_effect=error), patch.object(follower.log, "exception"):
+            await pair.back_up()
+            await pair.until(lambda record: told in record.error)
+            with patch.object(pair.archive.place, "get", wraps=get) as fetched:
+                await ask_promotion(pair.standby.coordinator)
+                assert told in (await pair.until(lambda record: not record.promoting)).error
+            assert not fetched.called, "the manifests are known"
+        await pair.promote()
+        await pair.assert_same("SELECT n FROM t ORDER BY n")
+
+    on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_many_rows_that_no_query_reads_yet_pass_through_no_transaction(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE old AS SELECT generate_series(1, 300) n")
+    await pair.run("BEGIN; CREATE TABLE t AS SELECT generate_series(1, 300) n; CREATE INDEX ON old (n)")
+    await pair.run("DELETE FROM t WHERE n > 200; UPDATE old SET n = -n WHERE n = 7; COMMIT")
+    with patch.object(Transaction, "put_all", autospec=True, side_effect=Transaction.put_all) as put_all:
+        backup = await pair.back_up()
+        await pair.until(lambda record: record.applied == backup.until)
+    assert sum(row is not None for call in put_all.call_args_list for _, row in call.args[1]) == 1
+    await pair.standby.execute("SET enable_seqscan = off")
+    await pair.assert_same("SELECT count(*), sum(n) FROM t", "SELECT count(*), sum(n) FROM old WHERE n < 100")
+    await pair.run("DROP TABLE t")
+    await pair.pass_on_the_purge()
+    assert await leftovers(pair.standby.instance) == []
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_rows_that_have_landed_for_a_later_moment_are_not_seen_at_an_earlier_one(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE old AS SELECT 1 AS n")
+    await pair.run("CREATE TABLE t AS SELECT generate_series(1, 300) n")
+    moment_us = await pair.moment()
+    await pair.run("INSERT INTO t SELECT -n FROM t; CREATE TABLE later AS SELECT * FROM t")
+    with slowed(3600) as is_reading:
+        await pair.run("DELETE FROM old")
+        backup = await pair.back_up()
+        await is_reading.wait()
+    assert (await read_record(pair.standby.coordinator)).landing == backup.until
+    await pair.promote(moment_us)
+    assert await rows_of(pair.standby, "SELECT count(*), min(n) FROM t") == [(300, 1)]
+    assert await leftovers(pair.standby.instance) == []
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_step_goes_on_in_the_merged_backup_if_its_own_is_removed(pair: Pair) -> None:
+    await pair.run("CREATE TABLE t AS SELECT generate_series(1, 9) n")
+    await pair.follow()
+    await pair.pass_on("DELETE FROM t WHERE n = 1")
+    before = await read_record(pair.standby.coordinator)
+    await pair.follow(delay_seconds=3600)
+    parts = []
+    for _ in range(16):
+        await pair.run("UPDATE t SET n = n + 10")
+        await asyncio.sleep(1)
+        parts.append(await pair.back_up())
+    changes = [state.Changes(pair.archive, parts[0], before.applied, parts[0].until) for _ in range(2)]
+    expected = await applying._gathered(changes[0].versions(applying._ROWS))
+    merged = await merge(pair.archive)
+    await remove_superseded(pair.archive, await pair.archive.survey(), merged)
+    assert await applying._gathered(changes[1].versions(applying._ROWS)) == expected
+    assert (len(expected), changes[1].backups) == (8, merged)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("later", ["DROP TABLE t", "TRUNCATE t RESTART IDENTITY", "ALTER SEQUENCE t_id_seq RESTART"])
+def test_a_sequence_repeats_no_number_of_the_backups_that_a_promotion_leaves_out(later: str) -> None:
+    async def scene(pair: Pair) -> None:
+        await pair.follow()
+        await pair.pass_on("CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t DEFAULT VALUES")
+        await pair.follow(delay_seconds=3600)
+        moment_us = await pair.moment()
+        await pair.run("ALTER SEQUENCE t_id_seq MAXVALUE 1000000; INSERT INTO t SELECT FROM generate_series(1, 100)")
+        [(highest,)] = await rows_of(pair.first, "SELECT max(id) FROM t")
+        await pair.back_up()
+        await pair.run(later)
+        await pair.back_up()
+        await pair.promote(moment_us)
+        assert await rows_of(pair.standby, f"SELECT nextval('t_id_seq') > {highest}") == [(True,)]
+
+    on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_the_versions_that_a_step_replaces_are_collected(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT generate_series(1, 100) n")
+    await asyncio.sleep(70)  # the sweep of a new tenure would find them
+    garbage = pair.standby.instance.store.services.leaders.garbage
+    before = garbage.collected
+    await pair.pass_on("UPDATE t SET n = -n")
+    await asyncio.sleep(20)
+    assert garbage.collected - before >= 100
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_standby_warns_when_it_loses_its_passwords(pair: Pair) -> None:
+    await pair.standby.execute("ALTER ROLE shardforge PASSWORD 'secret'")
+    await pair.follow()
+    with patch.object(follower.log, "warning") as warning:
+        await pair.pass_on("CREATE TABLE t ()")
+        await asyncio.sleep(1)
+    assert "no role has a password" in warning.call_args.args[0]
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_reindex_leaves_the_guards_of_a_deferrable_key(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t (n int UNIQUE DEFERRABLE); INSERT INTO t VALUES (1), (2)")
+    with patch.object(purge, "_remove", wraps=purge._remove) as removals:
+        await pair.run("REINDEX TABLE t; UPDATE t SET n = 3 - n")
+        await pair.pass_on_the_purge()
+        await leftovers(pair.standby.instance)
+    [index] = [one for one in next(pair.standby.instance.catalog.current("shardforge").tables()).indexes if one.guarded]
+    here = [call.args[1] for call in removals.call_args_list if call.args[0] is pair.standby.coordinator]
+    assert here
+    assert index.constraint_oid not in [space.index.number for dropped in here for space in purge.spaces_of(dropped)]
+    await pair.promote()
+    with pytest.raises(DatabaseError, match="duplicate key"):
+        await pair.standby.execute("INSERT INTO t VALUES (1)")
+
+
+FEATURES = (
+    "SELECT lo_get(7)",
+    "SELECT sum(n) FROM unlogged",
+    "SELECT sum FROM summed",
+    "SELECT id FROM t ORDER BY v <-> '[0,0]' LIMIT 2",
+    "SELECT n FROM deferred WHERE n > 0 ORDER BY n",
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("begins", ["before", "afterwards"])
+def test_the_features_of_the_first_cluster_work_on_a_standby_and_after_its_promotion(begins: str) -> None:
+    async def scene(pair: Pair) -> None:
+        keyed = "BEGIN; SET LOCAL shardforge.commit_key = 'k#'; INSERT INTO unlogged VALUES (#); COMMIT"
+        await pair.follow()
+        if begins == "before":
+            await pair.pass_on("SELECT 1")
+        await pair.pass_on(
+            "CREATE EXTENSION vector; CREATE TABLE t (id int PRIMARY KEY, v vector(2));"
+            "INSERT INTO t SELECT i, array[i, 5] FROM generate_series(1, 300) i;"
+            "CREATE INDEX ON t USING hnsw (v vector_l2_ops); SELECT lo_from_bytea(7, 'abc');"
+            "CREATE UNLOGGED TABLE unlogged (n int); CREATE MATERIALIZED VIEW summed AS SELECT sum(n) FROM unlogged;"
+            "CREATE TABLE deferred (n int PRIMARY KEY DEFERRABLE); INSERT INTO deferred VALUES (1), (2);"
+            "CREATE PUBLICATION p FOR TABLE t; SELECT pg_create_logical_replication_slot('first', 'pgoutput');"
+            + keyed.replace("#", "1")
+        )
+        await pair.assert_same(*FEATURES)
+        await pair.standby.instance.vectors.wait_until_current()
+        assert pair.standby.instance.vectors.memory
+        await restore(LocalCluster(pair.first.instance), pair.archive, wanted=Selection("shardforge", "t", "copy"))
+        await pair.pass_on(
+            keyed.replace("#", "2") + "; REFRESH MATERIALIZED VIEW summed; SELECT lo_put(7, 1, 'xyz');"
+            "UPDATE t SET v = '[0,1]' WHERE id = 200; DELETE FROM t WHERE id = 1; UPDATE deferred SET n = n + 1"
+        )
+        await pair.assert_same(*FEATURES, "SELECT count(*), sum(id) FROM copy")
+        with pytest.raises(DatabaseError, match="read-only"):
+            await pair.standby.execute("SELECT lo_put(7, 0, 'no')")
+        await pair.promote()
+        assert await rows_of(pair.standby, "SELECT count(*) FROM pg_replication_slots") == [(0,)]
+        await pair.standby.execute("SELECT pg_create_logical_replication_slot('second', 'pgoutput')")
+        cursor = await pair.standby.coordinator.oracle.next()
+        writes = f"{keyed.replace('#', '1')}; {keyed.replace('#', '2')}; {keyed.replace('#', '3')};"
+        writes += "REFRESH MATERIALIZED VIEW summed; SELECT lo_put(7, 0, 'q'); UPDATE deferred SET n = 5 - n;"
+        writes += "INSERT INTO t VALUES (0, '[0,0]')"
+        for statement in writes.split(";"):
+            await pair.standby.execute(statement)
+        await pair.run(writes)
+        await pair.assert_same(*FEATURES)
+        assert await rows_of(pair.standby, "SELECT sum, lo_creat(-1) <> 7 FROM summed") == [(6, True)]
+        options = f", CURSOR '{cursor}', UNTIL '{await pair.standby.coordinator.oracle.next()}'"
+        assert [event.kind async for event in feed_of_t(pair.nodes[1].session(), options)] == ["insert", "resolved"]
+        peek = (
+            "pg_logical_slot_peek_binary_changes('second', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+        )
+        assert await rows_of(pair.standby, f"SELECT count(*) FROM {peek} WHERE get_byte(data, 0) = ascii('I')") == [
+            (1,)
+        ]
+
+    on_a_pair(scene)()
+
+
+@pytest.mark.slow
 @on_a_pair
 async def test_a_promotion_to_a_moment_ends_at_no_earlier_one(pair: Pair) -> None:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
-    oracle = pair.first.coordinator.oracle
     await pair.run("INSERT INTO t VALUES (2)")
-    moment_us = oracle.timeline.time_of(await oracle.next())
+    moment_us = await pair.moment()
     with pytest.raises(DatabaseError, match="shows no backup up to"):
         await pair.promote(moment_us)
     with patch.object(pair.archive.place, "names", side_effect=StorageError("away")):

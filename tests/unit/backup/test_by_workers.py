@@ -102,7 +102,7 @@ async def test_a_cluster_of_the_previous_version_gets_rows(monkeypatch: pytest.M
         await run(session, FILL.format(1, 60))
         await creation.create(cluster, archive)
         monkeypatch.setattr(node.host.gate, "version", OLDEST)
-        monkeypatch.delattr(State, "blocks")
+        monkeypatch.setattr(State, "blocks", None)
         assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
 
 

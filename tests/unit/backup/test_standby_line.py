@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardforge.backup.archive import FORMAT, Backup, Survey, id_of
 from shardforge.backup.standby.follower import _hindrance
 from shardforge.backup.standby.record import Record
-from shardforge.backup.standby.steps import followed_line
+from shardforge.backup.standby.steps import Step, followed_line, next_step
 
 
 def backup(after: int, until: int, cluster: str = "") -> Backup:
@@ -26,8 +26,22 @@ def test_a_promotion_has_an_error_if_the_controller_does_not_see_its_moment() ->
 
     def hindrance(to_us: int) -> str:
         return _hindrance(
-            survey, line, Record("/backups", applied=20, applied_us=20, promoting=True, promote_to_us=to_us)
+            survey, line, Record("/backups", applied=20, applied_us=20, promoting=True, promote_to_us=to_us), {}
         )
 
     assert not hindrance(20)
     assert "shows no backup" in hindrance(30)
+
+
+def test_a_damaged_backup_takes_away_its_changes_and_the_states_that_need_it() -> None:
+    line = [backup(0, 10), backup(10, 20), backup(20, 30), backup(0, 40), backup(40, 50)]
+
+    def step(applied: int, *damaged: int, landing: int = 0) -> Step | None:
+        return next_step(line, Record("/backups", applied=applied, landing=landing), 0, set(map(id_of, damaged)))
+
+    assert step(10, 20) == Step(line[4], 50, is_whole=True)
+    assert step(10, 20, 40) is None
+    assert step(20, 10) == Step(line[2], 30, is_whole=False)
+    assert step(0, landing=30) == Step(line[2], 30, is_whole=True)
+    assert step(0, 20, landing=30) == Step(line[4], 50, is_whole=True)
+    assert step(0, 20, 40, landing=30) == Step(line[0], 10, is_whole=True)

@@ -1,7 +1,8 @@
 """The work of a standby's step, and of its promotion.
 
     first step     the rows land as files, which nobody can name  ->  one transaction with the catalog
-    later steps    one transaction: changed rows  ->  definitions  ->  table locks  ->  the record
+    later steps    many rows that no query reads yet land as files  ->  one transaction:
+                   other changed rows  ->  definitions  ->  table locks  ->  the record
 
 Each transaction first claims the *turn*, so those of two controllers never overlap, and rows need no locks.
 The record is locked last, because a promotion may be asked for while a large step is written.
@@ -9,6 +10,7 @@ The record is locked last, because a promotion may be asked for while a large st
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
@@ -21,26 +23,36 @@ from shardforge.backup.by_workers import FileLanding
 from shardforge.backup.plan import PLANS_PREFIX, Plan
 from shardforge.backup.recovery import BLOCKS_BYTES
 from shardforge.backup.standby.conflicts import lock_changed
-from shardforge.backup.standby.definitions import SPANS, put_aside, tables_in, without_unfinished, write_definitions
+from shardforge.backup.standby.definitions import (
+    LANDED,
+    SPANS,
+    landed_row,
+    note_landed,
+    plan_of,
+    put_aside,
+    tables_in,
+    unreadable_tables,
+    without_unfinished,
+    write_definitions,
+)
 from shardforge.backup.standby.record import Record, check_empty, end_record, locked_record, read_record, write_record
-from shardforge.backup.standby.steps import Step, limit_of
-from shardforge.backup.state import State, Versions, changes_since, values_since
+from shardforge.backup.standby.steps import Step, is_still_wanted
+from shardforge.backup.state import Changes, State, Versions
 from shardforge.encoding.keys import BUCKETS, commit_key_prefix, meta_key, prefix_end
 from shardforge.errors import QueryError, TransactionError
-from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Sequence, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.sharing.publisher import outcome_of
 from shardforge.sql.catalog.snapshot import Change
-from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.internal import transact
+from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -61,21 +73,36 @@ class Applier:
     def __init__(self, instance: Instance) -> None:
         assert instance.workers is not None, "a member has workers"
         assert instance.announce_rows is not None, "a member knows the controller"
+        assert isinstance(instance.store, Store), "a member has the history"
         self._instance = instance
+        self._history = instance.store.history
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator
         self._landing = FileLanding(self._coordinator, instance.workers, instance.announce_rows)
 
     async def apply(self, archive: Archive, usable: list[Backup], record: Record, step: Step) -> None:
         """Take the standby from its record to the step's moment. `usable` are the backups at the place."""
-        if not step.is_whole:
-            definitions = await _gathered(changes_since(archive, step.backup, record.applied, step.at, SPANS))
-            rows = changes_since(archive, step.backup, record.applied, step.at, _ROWS)
-            await self._commit_step(record, step, rows, definitions, await _passed(archive, record, step, definitions))
-            return
-        state = State(archive, chain(usable, step.backup), step.at)
+        if step.is_whole:
+            await self._apply_state(State(archive, chain(usable, step.backup), step.at), record, step)
+        else:
+            await self._apply_changes(Changes(archive, step.backup, record.applied, step.at), record, step)
+
+    async def _apply_changes(self, changes: Changes, record: Record, step: Step) -> None:
+        definitions = await _gathered(changes.versions(SPANS))
+        passed, rows = await _passed(changes, definitions), changes.versions(_ROWS)
+        if self._landing.is_worth_files(step.backup.size):
+            tables, read = await unreadable_tables(self._catalog, definitions)
+            plan = plan_of(tables)
+            keys = await run_preemptible(Keys, plan.tables, Numbers({}), read)
+            if any(map(keys.key, await changes.sample(keys.spans))):  # else they are fewer than a block's rows
+                record = await self._begin_ahead(record, step, tables)
+                await self._land(changes, plan, keys, record)
+                rows = _not_landed(rows, keys)
+        await self._commit_step(record, step, rows, definitions, passed)
+
+    async def _apply_state(self, state: State, record: Record, step: Step) -> None:
         definitions = await _gathered(_as_versions(state, SPANS))
-        plan = await run_preemptible(_unchanged, definitions)
+        plan = await run_preemptible(plan_of, tables_in(definitions))
         keys = await run_preemptible(Keys, plan.tables, Numbers({}))
         if not record.applied:
             record = await self._begin_landing(step, definitions)
@@ -86,7 +113,7 @@ class Applier:
             rows = _as_versions(state, [(prefix, prefix_end(prefix)) for prefix in _COMMIT_KEYS])
         await self._commit_step(record, step, rows, definitions, [])
 
-    # ---- the first backup ------------------------------------------------------------------------
+    # ---- rows as files ---------------------------------------------------------------------------
 
     async def _begin_landing(self, step: Step, definitions: Versions) -> Record:
         async def begin(transaction: Transaction) -> Record:
@@ -112,11 +139,26 @@ class Applier:
         if any(await stored_rows(self._coordinator, codec.DROPPED_PREFIX, PLANS_PREFIX)):
             raise QueryError("this cluster still has the rows of dropped tables, or of an unfinished restore", "55000")
 
-    async def _land(self, state: State, plan: Plan, keys: Keys, begun: Record) -> None:
-        def still(record: Record | None) -> Record:
-            if record is None or record.applied or record.landing != begun.landing or record.position == _MIXED:
-                raise _overtaken()
+    async def _begin_ahead(self, before: Record, step: Step, tables: list[Table]) -> Record:
+        async def begin(transaction: Transaction) -> Record:
+            await transaction.claim(_TURN)
+            record = _unmoved(await locked_record(transaction), before)
+            if record.landing != step.at:
+                await note_landed(transaction, tables)
+                record = replace(record, landing=step.at, position=b"")
+                write_record(transaction, record)
             return record
+
+        record = await transact(self._coordinator, begin)
+        # An intent of the step before would hide the newer version that a file brings.
+        await self._history.is_applied(await self._coordinator.oracle.next())
+        return record
+
+    async def _land(self, source: State | Changes, plan: Plan, keys: Keys, begun: Record) -> None:
+        def still(record: Record | None) -> Record:
+            if record is not None and record.position == _MIXED:
+                raise _overtaken()
+            return _unmoved(record, begun)
 
         async def check() -> None:
             still(await read_record(self._coordinator))
@@ -126,13 +168,13 @@ class Applier:
             write_record(transaction, replace(record, position=max(record.position, position), error=""))
 
         try:
-            async with aclosing(state.blocks(keys.spans, begun.position, BLOCKS_BYTES)) as pages:
+            async with aclosing(source.blocks(keys.spans, begun.position, BLOCKS_BYTES)) as pages:
                 async for page, last in pages:
-                    await self._landing.store(state.at, plan, keys, msgspec.msgpack.encode(page), check)
+                    await self._landing.store(source.at, plan, keys, msgspec.msgpack.encode(page), check)
                     position = last
                     await transact(self._coordinator, note)
         finally:
-            self._landing.forget(state.at)
+            self._landing.forget(source.at)
 
     # ---- transactions ----------------------------------------------------------------------------
 
@@ -140,21 +182,22 @@ class Applier:
         self, before: Record, step: Step, rows: Parts, definitions: Versions, passed: list[Table]
     ) -> None:
         def still(record: Record | None) -> Record:
-            if record is None or (record.applied, record.landing) != (before.applied, before.landing):
+            record = _unmoved(record, before)
+            if not is_still_wanted(step, before, record, self._instance.clock.wall_us()):
                 raise _overtaken()
-            if limit_of(record, 0) != limit_of(before, 0):  # a promotion or a new delay may want an earlier moment
-                limit_us = limit_of(record, self._instance.clock.wall_us())
-                if limit_us is not None and limit_us < step.time_us:
-                    raise _overtaken()
             return record
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
             still(await read_record(self._coordinator))
+            transaction.writes.rewrites = True  # no lock names the versions that become garbage
             async with aclosing(rows) as parts:
                 async for part in parts:
                     transaction.put_all(list(part.items()))
                     await transaction.stream()
-            changes = await write_definitions(self._catalog, transaction, definitions, passed, is_whole=step.is_whole)
+            named = dict(definitions)
+            if before.landing > before.applied > 0:  # a later step may still need what has landed
+                named[LANDED] = await landed_row(self._catalog) if step.at < before.landing else None
+            changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=step.is_whole)
             await lock_changed(self._instance, owner, changes)
             record = still(await locked_record(transaction))
             cluster = record.cluster or step.backup.cluster
@@ -165,13 +208,13 @@ class Applier:
         await self._publish(write)
 
     async def promote(self, before: Record, positions: Versions, error: str) -> None:
-        """End the standby where it is. `positions` are the sequences' rows in the newest backup, if that is later."""
+        """End the standby where it is. `positions` are rows of sequences that go on further ahead."""
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
             if await read_record(self._coordinator) != before:
                 raise _overtaken()
             await self._catalog.catch_up()
-            rows = await without_unfinished(self._catalog) | await _further(self._catalog, positions)
+            rows = await without_unfinished(self._catalog) | positions
             changes = await write_definitions(self._catalog, transaction, rows, [], is_whole=False)
             await lock_changed(self._instance, owner, changes)
             if await locked_record(transaction) != before:
@@ -186,10 +229,6 @@ class Applier:
         owner, locks = LockOwner(), self._catalog.locks
         owner.transaction = transaction.id
 
-        async def in_turn() -> list[Change]:
-            await transaction.claim(_TURN)
-            return await write(transaction, owner)
-
         async def commit(changes: list[Change]) -> None:
             try:
                 await self._catalog.publisher.commit(transaction, changes)
@@ -198,11 +237,13 @@ class Applier:
                     await self._instance.clock.sleep(_UNDECIDED_SECONDS)
                 locks.release_all(owner)
 
-        async def undo() -> None:
+        try:
+            await transaction.claim(_TURN)
+            changes = await write(transaction, owner)
+        except (Exception, asyncio.CancelledError):  # also a mistake of ours must not keep the turn
             locks.release_all(owner)
             await transaction.rollback()
-
-        changes = await undone_by(in_turn(), undo)
+            raise
         await outcome_of(self._catalog.peers.tasks.spawn(commit(changes)))
         self._catalog.purge_wanted.set()
 
@@ -211,18 +252,27 @@ def _overtaken() -> TransactionError:
     return TransactionError("the standby's record has changed meanwhile", "40001")
 
 
-def _unchanged(definitions: Versions) -> Plan:
-    """The plan of a restore in which every table keeps its numbers."""
-    return Plan((), tuple((table, table) for table in tables_in(definitions)), {})
+def _unmoved(record: Record | None, before: Record) -> Record:
+    """Raises: 40001 if another controller has taken a step, or has begun to land another moment."""
+    if record is None or (record.applied, record.landing) != (before.applied, before.landing):
+        raise _overtaken()
+    return record
 
 
-async def _passed(archive: Archive, record: Record, step: Step, definitions: Versions) -> list[Table]:
+async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
     """The tables of markers that have come and gone within a step. A merged backup may have their rows."""
     start = codec.DROPPED_PREFIX
     if not any(key.startswith(start) and row is None for key, row in definitions.items()):
         return []
-    markers = await values_since(archive, step.backup, record.applied, step.at, (start, prefix_end(start)))
+    markers = [marker async for rows in changes.written((start, prefix_end(start))) for _, marker in rows]
     return await run_preemptible(lambda: [codec.decode_dropped(marker).table for marker in each(markers)])
+
+
+async def _not_landed(rows: Parts, landed: Keys) -> Parts:
+    """The changes that files have not brought. A file has no deletions."""
+    async with aclosing(rows) as parts:
+        async for part in parts:
+            yield {key: row for key, row in part.items() if row is None or landed.key(key) is None}
 
 
 async def _gathered(parts: Parts) -> Versions:
@@ -237,31 +287,6 @@ async def _as_versions(state: State, spans: list[tuple[bytes, bytes]]) -> Parts:
     async with aclosing(state.rows(spans)) as parts:
         async for rows in parts:
             yield dict(rows)
-
-
-async def sequence_positions(state: State) -> Versions:
-    """The rows of all sequences at a moment."""
-    return await _gathered(_as_versions(state, [(codec.SEQUENCE_PREFIX, prefix_end(codec.SEQUENCE_PREFIX))]))
-
-
-async def _further(catalog: CatalogStore, positions: Versions) -> Versions:
-    """Those of some positions that are beyond this cluster's. The first cluster may have handed out their values."""
-    [rows] = await stored_rows(catalog.coordinator, codec.SEQUENCE_PREFIX)
-    own, further = dict(rows), Versions()
-    for database in catalog.databases():
-        for sequence in catalog.current(database.name).relations():
-            if isinstance(sequence, Sequence):
-                key = codec.sequence_key(sequence.storage_id)
-                if (later := positions.get(key)) is not None and _is_beyond(sequence, later, own.get(key)):
-                    further[key] = later
-    return further
-
-
-def _is_beyond(sequence: Sequence, row: bytes, own: bytes | None) -> bool:
-    new = codec.decode_position(row)
-    old = codec.Position(sequence.start, called=False) if own is None else codec.decode_position(own)
-    is_valid = sequence.minimum <= new.last <= sequence.maximum
-    return is_valid and (new.last * sequence.increment, new.called) > (old.last * sequence.increment, old.called)
 
 
 async def _differences(coordinator: Coordinator, state: State, keys: Keys) -> Parts:

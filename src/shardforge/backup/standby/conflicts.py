@@ -7,9 +7,13 @@ import logging
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.sql.catalog.snapshot import Change
+from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
+from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.snapshot import Change, Descriptor
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.lock_view import LockView
@@ -20,19 +24,31 @@ if TYPE_CHECKING:
 GRACE_SECONDS: Final = 10.0
 """How long a step waits for readers. New readers of its tables wait behind it meanwhile."""
 _AGAIN_SECONDS: Final = 0.5
+_UNREAD: Final = ("version", "comment", "column_comments", "acl", "column_acls")
+"""The fields of all relations whose change disturbs no reader. A change of a field that is not named here does."""
+_GROWING: Final = (
+    *("indexes", "checks", "foreign_keys", "triggers", "partitions"),
+    *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),
+)
+"""The same for a table that has lost none of its parts."""
 
 log = logging.getLogger("shardforge.standby")
 
 
 async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[Change]) -> None:
-    """Return when nobody uses the relations that change (rule R7), nor the databases that go or get other names."""
+    """Return when nobody uses the relations whose change a reader cannot bear (rule R7).
+
+    The same holds for the databases that go or get other names. Other changes need only the catalog's mark (rule R9),
+    because a standby has no writers.
+    """
     catalog = instance.catalog
     oids: set[int] = set()
     closed: list[str] = []
     for change in changes:
         if change.kind == "relation":
             inside = catalog.snapshot_of(change.database_id)
-            if inside is not None and change.id in inside.relations_by_id:
+            old = None if inside is None else inside.relations_by_id.get(change.id)
+            if old is not None and not is_borne(old, change.descriptor):
                 oids.add(change.id)
         elif change.kind == "database":
             inside = catalog.snapshot_of(change.id)
@@ -59,6 +75,35 @@ async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[C
         while users := await Backends(instance).users_of(name):
             await _end(instance, users)
             await instance.clock.sleep(_AGAIN_SECONDS)
+
+
+def is_borne(old: Descriptor, new: Descriptor | None) -> bool:
+    """Whether a reader may go on with a relation's old descriptor, as it does during the same DDL elsewhere. PURE."""
+    if isinstance(old, Table) and isinstance(new, Table):
+        if not (_parts(old) <= _parts(new) and all(index in _read_indexes(new) for index in _read_indexes(old))):
+            return False
+        new = replace(new, **{name: getattr(old, name) for name in _GROWING})
+        new = replace(new, inheritance=old.inheritance) if _descent(old) == _descent(new) else new
+    if new is None or type(new) is not type(old):
+        return False
+    return replace(new, **{name: getattr(old, name) for name in _UNREAD if hasattr(old, name)}) == old
+
+
+def _parts(table: Table) -> set[int]:
+    """The oids of what belongs to a table, without its indexes. A dump fails if one of them goes while it runs."""
+    named: list[Check | ForeignKey | Trigger] = [*table.checks, *table.foreign_keys, *table.triggers]
+    children = () if table.inheritance is None else table.inheritance.children
+    return {*(part.oid for part in named), *table.partitions, *children}
+
+
+def _read_indexes(table: Table) -> list[Index]:
+    """The indexes that queries read, without what only describes them."""
+    plain = (index for index in table.indexes if index.state == "public")
+    return [replace(index, name="", comment=None, clustered=False, options=(), parent=0) for index in plain]
+
+
+def _descent(table: Table) -> Inheritance:
+    return replace(table.inheritance or Inheritance(), children=())
 
 
 def _holders(instance: Instance, oids: Collection[int]) -> list[int]:

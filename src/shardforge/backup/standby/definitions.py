@@ -11,7 +11,7 @@ Invariant: a storage or an index is purged when neither a descriptor nor a row t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -23,13 +23,14 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Database, Schema, Table
+from shardforge.sql.catalog.descriptors import Database, Index, Schema, Table
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import names_of, put_locked, stored_rows
+from shardforge.sql.stored.copied_pairs import Places
 from shardforge.sql.stored.references import Kind, MissingError, own_oids, pruned
 from shardforge.txn.coordinator import Transaction
 
@@ -37,6 +38,8 @@ _ASIDE: Final = meta_key("standby", "aside")
 _PREFIXES: Final = (codec.CATALOG_PREFIX, codec.OID_COUNTER, codec.DROPPED_PREFIX, PLANS_PREFIX, codec.SEQUENCE_PREFIX)
 SPANS: Final[list[Bounds]] = sorted((prefix, prefix_end(prefix)) for prefix in _PREFIXES)
 """Where the rows of the meta shard are that a standby reads. All others belong to their cluster."""
+LANDED: Final = PLANS_PREFIX
+"""The standby's own row among those that are aside: a plan with the tables whose rows go ahead of a step."""
 
 
 def tables_in(rows: Mapping[bytes, bytes | None]) -> Iterator[Table]:
@@ -56,6 +59,43 @@ async def put_aside(transaction: Transaction, rows: Versions) -> None:
     """Note the tables of a moment before their rows are landed, so that none is forgotten if another moment follows."""
     naming = (codec.CATALOG_PREFIX, codec.DROPPED_PREFIX, PLANS_PREFIX)
     await put_locked(transaction, {_ASIDE + key: value for key, value in rows.items() if key.startswith(naming)})
+
+
+async def unreadable_tables(catalog: CatalogStore, rows: Versions) -> tuple[list[Table], Places]:
+    """The tables that have an index which no query reads yet, after some changed rows; and the indexes that one does.
+
+    The table's rows count as its first index.
+    """
+    await catalog.catch_up()
+    [found] = await stored_rows(catalog.coordinator, _ASIDE)
+    aside: Versions = {key.removeprefix(_ASIDE): value for key, value in found}
+    aside.pop(LANDED, None)
+    return await run_preemptible(_unreadable, catalog, aside | rows)
+
+
+def _unreadable(catalog: CatalogStore, rows: Versions) -> tuple[list[Table], Places]:
+    shown = [table for database in catalog.databases() for table in catalog.current(database.name).tables()]
+    read = _places(shown, lambda index: index.state == "public")
+    tables = [table for table in each([*shown, *tables_in(rows)]) if not _places([table]) <= read]
+    return tables, frozenset(_places(tables) & read)
+
+
+async def note_landed(transaction: Transaction, tables: list[Table]) -> None:
+    """Note tables before their rows go ahead of a step, so that they are purged if no step ever names them."""
+    _, row = await transaction.claim(_ASIDE + LANDED)
+    known = list(tables_in({LANDED: row}))
+    tables = known + [table for table in tables if table not in known]
+    transaction.put(_ASIDE + LANDED, msgspec.msgpack.encode(plan_of(tables)))
+
+
+async def landed_row(catalog: CatalogStore) -> bytes | None:
+    """The row that `note_landed` has written."""
+    return await catalog.coordinator.read_latest(_ASIDE + LANDED)
+
+
+def plan_of(tables: Iterable[Table]) -> Plan:
+    """The plan of a restore in which every table keeps its numbers."""
+    return Plan((), tuple((table, table) for table in tables), {})
 
 
 async def without_unfinished(catalog: CatalogStore) -> Versions:
@@ -185,25 +225,38 @@ class _Translation:
 
     def lost(self) -> list[codec.Dropped]:
         """The stored rows and entries that nothing names after these changes."""
-        made = [change.descriptor for change in self.made if isinstance(change.descriptor, Table)]
-        named = _places([*made, *tables_in(self._aside)])
-        if _places(self._replaced) <= named:
+        living = [change.descriptor for change in self.made if isinstance(change.descriptor, Table)]
+        living += tables_in(self._aside)
+        if _places(self._replaced) <= _places(living):
             return []
         changed = {change.id for change in (*self.removed, *self.made) if change.kind == "relation"}
         for database in self._catalog.databases():
             relations = self._catalog.current(database.name).relations()
-            named |= _places([one for one in relations if isinstance(one, Table) and one.id not in changed])
+            living += [one for one in relations if isinstance(one, Table) and one.id not in changed]
+        named = _places(living)
+        guards = {(storage_number(one), key.constraint_oid) for one in living for key in one.indexes if key.guarded}
         found = []
         for table in each(self._replaced):
             if places := _places([table]) - named:
-                found.append(codec.Dropped(table, tuple(sorted(number for _, number in places))))
+                numbers = tuple(sorted(number for _, number in places))
+                found.append(codec.Dropped(_sparing(table, guards), numbers))
                 named |= places
         return found
 
 
-def _places(tables: list[Table]) -> set[tuple[int, int]]:
+def _sparing(table: Table, guards: set[tuple[int, int]]) -> Table:
+    """A table for a marker that leaves some guards alone. REINDEX replaces a constraint's index, but not its guards."""
+    storage = storage_number(table)
+    indexes = tuple(
+        replace(index, deferrable=False, exclusion=()) if (storage, index.constraint_oid) in guards else index
+        for index in table.indexes
+    )
+    return replace(table, indexes=indexes)
+
+
+def _places(tables: list[Table], counts: Callable[[Index], bool] = lambda _: True) -> set[tuple[int, int]]:
     """The numbers by which keys name each index of some tables."""
-    return {(storage_number(table), index.number) for table in each(tables) for index in table.indexes}
+    return {(storage_number(table), index.number) for table in each(tables) for index in table.indexes if counts(index)}
 
 
 def _private_oids(changed: list[Descriptor], aside: Versions) -> set[int]:

@@ -5,22 +5,33 @@ It keeps nothing that the next controller would miss, because each step begins a
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from shardforge.backup.archive import Archive, Backup, Survey, chain, id_of
-from shardforge.backup.standby.applying import Applier, sequence_positions
+from shardforge.backup.archive import Archive, Backup, Survey, id_of, timeline_of
+from shardforge.backup.standby.applying import Applier
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
-from shardforge.backup.standby.source import SILENCE_SECONDS, OpenFollowed, SourceError, watched
-from shardforge.backup.standby.steps import followed_line, is_at_its_goal, next_step
-from shardforge.backup.state import State, Versions, shown
+from shardforge.backup.standby.sequences import further_positions
+from shardforge.backup.standby.source import OpenFollowed, watched
+from shardforge.backup.standby.steps import Step, followed_line, is_at_its_goal, is_still_wanted, next_step
+from shardforge.backup.standby.troubles import (
+    PAUSE_SECONDS_MAX,
+    Damage,
+    Failures,
+    is_damaged,
+    is_of_the_place,
+    is_passing,
+)
+from shardforge.backup.state import Changes, UnreadableError, Versions, shown
 from shardforge.encoding.keys import prefix_end
-from shardforge.errors import ConsensusError, DatabaseError, NetworkError, TransactionError
+from shardforge.errors import DatabaseError, StorageError
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 from shardforge.versions import ClusterVersion
@@ -32,10 +43,8 @@ LOOK_SECONDS: Final = 1.0
 """How often the follower looks at the record, and on a standby at the place."""
 FORGET: Final = Method("standby.forget", NOTHING, NOTHING, since=ClusterVersion.V0_5)
 """Has a process give up the numbers that it reserved before its cluster was a standby."""
-_DAMAGED: Final = "XX001"
-_UNREADABLE: Final = "08P01"
-_PASSING: Final = (ConsensusError, NetworkError, TransactionError)
-"""The errors of a lost leader or lock. The next attempt goes on, so nobody is told of them."""
+
+_Orders = tuple[str, str, bool, int]
 
 log = logging.getLogger("shardforge.standby")
 
@@ -49,8 +58,15 @@ class Follower:
         self._open = open_archive
         self._applier = Applier(instance)
         self._opened: tuple[tuple[str, str], Archive] | None = None
-        self._failing_ns: int | None = None
-        """Since when a promotion has waited for the place."""
+        self._is_doubted = False
+        """Whether the place has failed since it was opened. It or the key file may have been replaced."""
+        self._failures = Failures()
+        self._orders: _Orders | None = None
+        """What the operator wanted when those attempts failed."""
+        self._lost_place = ""
+        """Why the promotion goes on without the place; empty: it does not."""
+        self._damaged: dict[str, Damage] = {}
+        """The backups that are left out, by their folders. The next controller finds them again."""
         self._coordinator.membership.calls.answer(FORGET, self._forget)
 
     async def _forget(self, _sender: int = 0, _: None = None) -> None:
@@ -58,13 +74,26 @@ class Follower:
 
     async def run(self) -> None:
         """Follow whenever the cluster is a standby, until cancelled."""
-        self._failing_ns = None
+        self._orders = None
         while True:
             try:
                 if self._seen_record() is not None and await self._advance():
                     continue
-            except DatabaseError as error:
+                await self._pause()
+            except DatabaseError as error:  # the record cannot be read or written, so nobody can be told
                 log.debug("the standby stays where it is for now: %s", error)
+                await self._instance.clock.sleep(LOOK_SECONDS)
+            except Exception:
+                log.exception("the follower has failed")
+                await self._instance.clock.sleep(PAUSE_SECONDS_MAX)
+
+    async def _pause(self) -> None:
+        """Wait for the next attempt. The pause grows with the failures, but no operator waits for it."""
+        await self._instance.clock.sleep(LOOK_SECONDS)
+        for _ in range(1, self._failures.pause_seconds):
+            record = self._seen_record()
+            if record is None or record.promoting or _orders(record) != self._orders:
+                return
             await self._instance.clock.sleep(LOOK_SECONDS)
 
     def _seen_record(self) -> Record | None:
@@ -82,67 +111,117 @@ class Follower:
         record = await read_record(self._coordinator)
         if record is None:
             return False
-        if not record.promoting:
-            self._failing_ns = None
+        if _orders(record) != self._orders:
+            self._orders, self._failures, self._lost_place = _orders(record), Failures(), ""
         began_ns = self._instance.clock.monotonic_ns()
         try:
-            return await self._follow(record)
+            has_more = await self._follow(record)
         except DatabaseError as error:
-            if isinstance(error, _PASSING) and error.sqlstate != _UNREADABLE:
-                raise
-            self._opened = None  # the key file or the place may be mended, or replaced
             await self._fail(record, error, began_ns)
-            return False
+        except Exception as error:
+            log.exception("the follower has failed")
+            await self._fail(record, StorageError(f"internal error: {error!r}", "XX000"), began_ns)
+        else:
+            self._failures, self._lost_place = Failures(), ""
+            return has_more
+        return False
 
     async def _follow(self, record: Record) -> bool:
+        if self._lost_place:
+            await self._promote(record, {}, self._lost_place)
+            return False
         archive = await self._archive(record)
-        survey = await archive.survey()
+        try:
+            return await self._go_on(archive, await archive.survey(), record)
+        except UnreadableError as error:
+            backup = next((one for one in (await archive.survey()).usable if one.folder == error.folder), None)
+            if backup is None:  # it is merged or pruned, or the survey leaves it out by now
+                return True
+            if not is_damaged(backup, error, await archive.place.names(backup.id)):
+                raise
+            log.warning("backup %s is left out: %s", error.folder, error.message)
+            self._damaged[error.folder] = Damage(error.message, self._instance.clock.monotonic_ns(), record.promoting)
+            return True
+
+    async def _go_on(self, archive: Archive, survey: Survey, record: Record) -> bool:
         line = followed_line(survey.usable, record)
         if line and line[-1].time_us > record.newest_us:
             await self._note(record, partial(replace, newest_us=line[-1].time_us))
             record = replace(record, newest_us=line[-1].time_us)
-        step = next_step(line, record, self._instance.clock.wall_us())
+        step = next_step(line, record, self._instance.clock.wall_us(), self._damaged)
         if step is not None:
-            if step.is_whole and record.applied:
-                log.warning("backup %s does not continue what the standby has: all rows are compared", step.backup.id)
-            await self._applier.apply(archive, survey.usable, record, step)
-            self._failing_ns = None
+            await self._take(archive, survey, record, step)
             return True
-        hindrance = _hindrance(survey, line, record)
-        if record.promoting and not is_at_its_goal(line, record):
-            await self._give_up(record, hindrance or "there is no backup of that moment")
-        elif record.promoting:
-            await self._promote(record, await _later_positions(archive, survey, line, record), hindrance)
-        else:
+        if self._forget_damage(record):
+            return True
+        hindrance = _hindrance(survey, line, record, self._damaged)
+        if not record.promoting:
             await self._note_error(record, hindrance)
+        elif is_at_its_goal(line, record):
+            later = (one for one in line if one.until > record.applied and one.folder not in self._damaged)
+            changes = [Changes(archive, backup, record.applied, backup.until) for backup in later]
+            await self._promote(record, await further_positions(self._instance.catalog, changes), hindrance)
+        else:
+            await self._give_up(record, hindrance or "there is no backup of that moment")
         return False
 
+    async def _take(self, archive: Archive, survey: Survey, record: Record, step: Step) -> None:
+        """Apply a step, unless an operator asks for an earlier moment meanwhile."""
+        if step.is_whole and record.applied:
+            log.warning("backup %s does not continue what the standby has: all rows are compared", step.backup.id)
+        catalog, clock = self._instance.catalog, self._instance.clock
+        had_passwords = catalog.has_passwords
+        applying = asyncio.ensure_future(self._applier.apply(archive, survey.usable, record, step))
+        try:
+            while not (await asyncio.wait({applying}, timeout=LOOK_SECONDS))[0]:
+                seen = self._seen_record()
+                if seen is not None and not is_still_wanted(step, record, seen, clock.wall_us()):
+                    log.info("backup %s is not applied to its end: an earlier moment is wanted", step.backup.id)
+                    return
+            applying.result()
+        finally:
+            await cancel_all([applying])
+        if had_passwords and not catalog.has_passwords:
+            log.warning("no role has a password any more, because the first cluster has none")
+        elif had_passwords and not record.applied:
+            log.warning("the roles and passwords of the first cluster have replaced those of the standby")
+
+    def _forget_damage(self, record: Record) -> bool:
+        """Let the backups be read again for which that is due, and return whether there are any."""
+        now_ns = self._instance.clock.monotonic_ns()
+        due = [folder for folder, damage in self._damaged.items() if damage.is_due(now_ns, promoting=record.promoting)]
+        for folder in due:
+            del self._damaged[folder]
+        return bool(due)
+
     async def _archive(self, record: Record) -> Archive:
+        """The backups that are followed. They stay the same object where they can, because it knows the manifests."""
         name = record.place, record.key_file
-        if self._opened is None or self._opened[0] != name:
-            self._opened = name, await watched(self._open(*name), self._is_promoting)
+        if self._opened is None or self._opened[0] != name or self._is_doubted:
+            archive = await watched(self._open(*name), self._is_promoting)
+            if self._opened is None or (self._opened[0], self._opened[1].header) != (name, archive.header):
+                self._opened, self._damaged = (name, archive), {}
+            self._is_doubted = False
         return self._opened[1]
 
     async def _fail(self, record: Record, error: DatabaseError, began_ns: int) -> None:
-        """Tell of an error. A promotion goes on without backups that cannot be read."""
-        if record.promoting and (isinstance(error, SourceError) or error.sqlstate in (_DAMAGED, _UNREADABLE)):
-            if self._failing_ns is None:  # one failure may mean that the backup was merged while it was read
-                self._failing_ns = began_ns
-            elif self._instance.clock.monotonic_ns() - self._failing_ns >= SILENCE_SECONDS * 1e9:
-                if is_at_its_goal([], record):
-                    await self._promote(record, {}, error.message)
-                else:
-                    await self._give_up(record, error.message)
-                return
-        if record.promoting and not record.applied and error.sqlstate == "55000":  # the cluster is not empty
+        """Tell of an error. If it lasts, a promotion goes on without the place, or is given up."""
+        lasts = self._failures.add(error, began_ns, self._instance.clock.monotonic_ns())
+        self._is_doubted |= is_of_the_place(error)
+        if record.promoting and lasts and is_of_the_place(error) and is_at_its_goal([], record):
+            self._lost_place = error.message
+        elif record.promoting and lasts:
             await self._give_up(record, error.message)
-        else:
+        elif lasts or not is_passing(error):
             await self._note_error(record, error.message)
+        else:
+            log.debug("the standby stays where it is for now: %s", error)
 
     async def _give_up(self, record: Record, error: str) -> None:
         """End a promotion without effect. The standby goes on following, so it can be asked for again."""
         log.warning("the standby is not promoted: %s", error)
         await self._note(record, partial(replace, promoting=False, promote_to_us=0, error=error))
+        self._orders = None  # the next promotion begins anew, although it may be asked for in the same words
 
     async def _promote(self, record: Record, positions: Versions, error: str) -> None:
         await self._forget()
@@ -169,26 +248,26 @@ class Follower:
         await transact(self._coordinator, write)
 
 
-def _orders(record: Record) -> tuple[str, bool, int]:
-    return record.place, record.promoting, record.promote_to_us
+def _orders(record: Record) -> _Orders:
+    return record.place, record.key_file, record.promoting, record.promote_to_us
 
 
-def _hindrance(survey: Survey, line: list[Backup], record: Record) -> str:
-    """Why the standby will not get the newest backup at its place; empty if it will."""
+def _hindrance(survey: Survey, line: list[Backup], record: Record, damaged: Mapping[str, Damage]) -> str:
+    """Why a standby that has no step does not get the newest backup at its place; empty if it will in time."""
+    undelayed = replace(record, delay_seconds=0.0)
+    if damaged and next_step(line, undelayed, 0) is not None and next_step(line, undelayed, 0, damaged) is None:
+        folder = max(damaged)
+        return f"backup {folder} cannot be applied: {damaged[folder].reason}"
     newest = max(line[-1].id if line else "", id_of(record.applied))
-    if damaged := [name for name in survey.unusable if name > newest]:
-        return f"backup {damaged[0]} cannot be applied: {survey.unusable[damaged[0]]}"
+    if unusable := [name for name in survey.unusable if name > newest]:
+        return f"backup {unusable[0]} cannot be applied: {survey.unusable[unusable[0]]}"
     if survey.usable and survey.usable[-1].id > newest:
         return f"another cluster, {survey.usable[-1].cluster}, has taken the place over"
     if record.applied and not survey.usable:  # a folder that is not mounted looks like an empty one
         return "the place has no backups any more"
     if record.promoting and record.promote_to_us > (line[-1].time_us if line else record.applied_us):
         return f"the place shows no backup up to {shown(record.promote_to_us)}"  # another node may see more of it
+    if line and not record.applied and not record.promoting:
+        first_us = min(timeline_of([backup]).time_of(backup.since) for backup in line)
+        return f"no backup is as old as the delay yet: the first moment is {shown(first_us)}"
     return ""
-
-
-async def _later_positions(archive: Archive, survey: Survey, line: list[Backup], record: Record) -> Versions:
-    """The sequences of the newest backup, if a promotion leaves that out."""
-    if not record.applied or not line or line[-1].until <= record.applied:
-        return {}
-    return await sequence_positions(State(archive, chain(survey.usable, line[-1]), line[-1].until))

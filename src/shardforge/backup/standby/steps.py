@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from shardforge.backup.archive import Backup
 from shardforge.backup.standby.record import Record
+from shardforge.backup.state import tells_changes
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Timeline
 
@@ -54,22 +55,53 @@ def limit_of(record: Record, now_us: int) -> int | None:
     return now_us - round(record.delay_seconds * 1e6) if record.delay_seconds else None
 
 
-def next_step(backups: Sequence[Backup], record: Record, now_us: int) -> Step | None:
-    """The step to take with the backups of the standby's line; None: it is as far as it can or may be."""
-    limit_us, applied = limit_of(record, now_us), record.applied
+def next_step(backups: Sequence[Backup], record: Record, now_us: int, damaged: Collection[str] = ()) -> Step | None:
+    """The step to take with the backups of the standby's line; None: it is as far as it can or may be.
+
+    `damaged` are the folders of backups with a file that cannot be read.
+    """
+    limit_us, applied, landing = limit_of(record, now_us), record.applied, record.landing
     ahead = [(backup, at) for backup in backups if (at := _last_moment(backup, limit_us)) > applied]
-    if not ahead:
+    bridges = [found for found in ahead if tells_changes(found[0], applied) and found[0].folder not in damaged]
+    broken = _without_state(backups, damaged)
+    states = [found for found in ahead if found[0].id not in broken]
+    if applied and bridges:
+        backup, at = max(bridges, key=lambda found: (found[0].after, found[1]))
+        # Rows that have landed for a later moment are no changes up to this one, so only a comparison finds them.
+        if at >= landing or backup.id not in broken:
+            step = Step(backup, at, is_whole=at < landing)
+            if _is_put_off(step, record):
+                return None
+            return step._replace(at=landing) if applied < landing and _has_up_to(backup, landing, at) else step
+    if not states:
         return None
     if not applied:
-        begun = [(backup, record.landing) for backup, at in ahead if _has_up_to(backup, record.landing, at)]
-        return Step(*max(begun or ahead, key=lambda found: found[1]), is_whole=True)
-    if bridges := [found for found in ahead if _tells_changes(found[0], applied)]:
-        step = Step(*max(bridges, key=lambda found: (found[0].after, found[1])), is_whole=False)
-    else:
-        step = Step(*max(ahead, key=lambda found: found[1]), is_whole=True)
+        begun = [(backup, landing) for backup, at in states if _has_up_to(backup, landing, at)]
+        return Step(*max(begun or states, key=lambda found: found[1]), is_whole=True)
+    step = Step(*max(states, key=lambda found: found[1]), is_whole=True)
+    return None if _is_put_off(step, record) else step
+
+
+def _without_state(backups: Sequence[Backup], damaged: Collection[str]) -> set[str]:
+    """The ids of the damaged backups, and of those that continue one. The latter still tell their own changes."""
+    broken: set[str] = set()
+    for backup in backups if damaged else ():
+        if backup.folder in damaged or backup.base in broken:
+            broken.add(backup.id)
+    return broken
+
+
+def _is_put_off(step: Step, record: Record) -> bool:
+    """Whether a delayed standby waits until it may go further into the backup."""
     least_us = max(_PART_US_MIN, record.delay_seconds * 1e6 / _PARTS_A_DELAY)
-    is_short = step.at < step.backup.until and step.time_us - record.applied_us < least_us
-    return None if is_short and not record.promoting else step
+    is_short = step.time_us - record.applied_us < least_us or step.at < record.landing
+    return is_short and step.at < step.backup.until and not record.promoting
+
+
+def is_still_wanted(step: Step, before: Record, record: Record, now_us: int) -> bool:
+    """Whether a step may go on. A promotion or a new delay may want an earlier moment than it was chosen for."""
+    limit_us = limit_of(record, now_us)
+    return limit_us is None or step.time_us <= limit_us or limit_of(record, 0) == limit_of(before, 0)
 
 
 def is_at_its_goal(backups: Sequence[Backup], record: Record) -> bool:
@@ -95,8 +127,3 @@ def _last_moment(backup: Backup, limit_us: int | None) -> Timestamp:
     if limit_us < timeline.time_of(backup.since):
         return Timestamp(0)
     return max(backup.since, min(timeline.timestamp_at(limit_us), backup.until))
-
-
-def _tells_changes(backup: Backup, applied: Timestamp) -> bool:
-    """Whether a backup has every key that has changed since a moment. A full one lacks deletions before `since`."""
-    return backup.since <= applied or 0 < backup.after <= applied

@@ -3,6 +3,7 @@
 The first cluster runs beforehand, in a world of its own. It takes numbered transactions with transfers and DDL, and
 makes and merges backups, some of them full ones or after a gap. Its place is then replayed, backup by backup.
 A read must give what the same query gave there after the transaction of that number, and never an earlier number.
+The operator changes the delay, and promotes the standby to a moment, at once, or with all. No client may write before.
 The promoted cluster must have the transactions up to its moment, repeat no number, and keep no rows of dropped tables.
 """
 
@@ -11,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Any, Final
 
@@ -19,6 +21,7 @@ from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.standby import record as records
+from shardforge.backup.standby.roles import Roles
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
@@ -34,7 +37,7 @@ from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers
 from shardforge.txn.coordinator import Isolation
 
-PLACE: Final = "recorded"
+PLACE: Final = "/recorded"
 ACCOUNTS: Final = 6
 BACKUPS: Final = 10
 KEEP_SECONDS: Final = 60.0
@@ -97,6 +100,7 @@ class Recording:
         for _ in range(BACKUPS):
             for _ in range(random.randint(1, 4)):
                 await self._commit(session, _statements(len(self.states), random))
+            await asyncio.sleep(random.uniform(0, 1))  # so a delay may end between two backups
             chance = random.random()
             if chance < 0.1:  # the changes were not kept, so there is a gap
                 await cluster.release(self.archive.header.place)
@@ -140,6 +144,7 @@ class Standby:
         """How many backups the place has."""
         self._wanted_us: int | None = None
         """The moment that the operator asks for, once that is decided."""
+        self._at_once = False
         self._begun = False
         self._last: records.Record | None = None
 
@@ -148,29 +153,27 @@ class Standby:
         self._first = Recording()
         await self._first.make(session.instance.random.getrandbits(32))
 
-    async def _open(self) -> Archive:
+    async def _open(self, _place: str = PLACE, _key_file: str = "") -> Archive:
         first = self._first.archive
         return Archive(self._place, first.header, first.codec, first.run, first.token)
 
     async def step(self, client: Client) -> None:
         """One client is the operator and the first cluster. The others read."""
         if client.number:
-            await client.attempt(self._read)
+            await (
+                self._write(client) if self.seen >= 0 and client.random.random() < 0.1 else client.attempt(self._read)
+            )
             return
         client.places[PLACE] = self._open
         if self._shown < BACKUPS and client.random.random() < 0.8:
             await self._show_next()
         with suppress(DatabaseError):  # it is asked again, at last by the judge
-            if not self._begun:
-                await client.ask(self._begin)
+            if not self._begun or (self._wanted_us is None and client.random.random() < 0.2):
+                await client.ask(partial(self._follow, client.random))
             elif self._shown > BACKUPS // 2 and client.random.random() < 0.2:
                 await self._choose_moment(client.random)
-                await client.ask(lambda instance: records.ask_promotion(instance.store.coordinator, self._to_us))
+                await client.ask(self._promote)
         await asyncio.sleep(client.random.uniform(0, 1.5))
-
-    @property
-    def _to_us(self) -> int:
-        return self._wanted_us or 0
 
     async def _show_next(self) -> None:
         objects = self._first.places[self._shown]
@@ -179,15 +182,28 @@ class Standby:
         await self._place.delete([name for name in await self._place.names() if name not in objects])
         self._shown += 1
 
-    async def _begin(self, instance: Instance) -> None:
-        await records.begin_following(instance, PLACE)
+    async def _follow(self, random: Random, instance: Instance) -> None:
+        """Follow without a delay, or with one that ends amid the backups."""
+        first, last = self._first.backups[0].time_us, self._first.backups[-1].time_us
+        delay_us = random.choice((0, max(0, instance.clock.wall_us() - random.randint(first, last))))
+        await Roles(instance, self._open).follow(PLACE, "", delay_us / 1e6)
         self._begun = True
 
+    async def _promote(self, instance: Instance) -> None:
+        await Roles(instance, self._open).promote(self._wanted_us or 0, now=self._at_once)
+
+    async def _write(self, client: Client) -> None:
+        if (await client.attempt(lambda session: session.execute("INSERT INTO extra VALUES (0)"))).ok:
+            with suppress(DatabaseError):
+                if await client.ask(lambda instance: records.read_record(instance.store.coordinator)):
+                    self.wrong.append("a client has written to the standby")
+
     async def _choose_moment(self, random: Random) -> None:
-        """The operator wants all backups, or a moment inside the last one that has appeared."""
+        """The operator wants all backups, none any more, or a moment inside the last one that has appeared."""
         if self._wanted_us is None:
             last = self._first.backups[self._shown - 1]
             self._wanted_us = random.choice((0, random.randint(timeline_of([last]).time_of(last.since), last.time_us)))
+            self._at_once = not self._wanted_us and self.seen >= 0 and random.random() < 0.4
         while self._shown < BACKUPS and not self._wanted_us:
             await self._show_next()
 
@@ -208,15 +224,14 @@ class Standby:
             while self._shown < BACKUPS and not self._wanted_us:
                 await self._show_next()
             if not self._begun:
-                await self._begin(instance)
+                await self._follow(instance.random, instance)
             try:
-                await records.ask_promotion(instance.store.coordinator, self._to_us)
+                await self._promote(instance)
             except DatabaseError as error:
-                if error.sqlstate == "22023":  # it has passed the moment
-                    self._wanted_us = 0
-                    return await self.judge(session)
-                if error.sqlstate != "55000":  # else it is promoted already
+                if error.sqlstate != "22023" or not self._wanted_us:
                     raise
+                self._wanted_us = 0  # it has passed the moment
+                return await self.judge(session)
             self._last = await records.wait_for_promotion(instance)
         await self._read(session)
         wrong: list[str] = []

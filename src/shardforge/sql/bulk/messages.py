@@ -277,6 +277,8 @@ class RestoreRequest(msgspec.Struct, frozen=True, tag=True):
     """The new oids that rows may hold, by their old ones."""
     folder: str
     plain: bool
+    left_out: frozenset[tuple[int, int]] = frozenset()
+    """The indexes of those tables whose pairs are not wanted, as `Keys` takes them."""
 
 
 class Renumbered(msgspec.Struct, frozen=True):

@@ -36,6 +36,8 @@ class Blocks(msgspec.Struct, frozen=True):
     """
     ahead: Annotated[list[tuple[bytes, _Size]], msgspec.Meta(max_length=1000)] = []
     """The page's last key and some later ones, each with the compressed bytes since the one before."""
+    after: Annotated[int, msgspec.Meta(ge=1, le=INFINITY)] = 1
+    """Rows that were last written at or before this timestamp are left out, because a standby has them."""
 
 
 _decode_page: Final = msgspec.msgpack.Decoder(list[Pair] | Blocks).decode
@@ -113,7 +115,7 @@ def rows_of(data: bytes) -> dict[bytes, bytes]:
             return dict(page)
         rows: dict[bytes, bytes] = {}
         for blocks in page.backups:
-            for key, value in changes_in(blocks, page.at):
+            for key, value in changes_in(blocks, page.after, page.at):
                 if key[-1] & 1:
                     rows[key[1:-8]] = value
                 else:
@@ -132,9 +134,9 @@ def new_rows(data: bytes, keys: Keys) -> list[Pair]:
     return found
 
 
-def changes_in(blocks: Sequence[memoryview], at: int) -> list[Pair]:
+def changes_in(blocks: Sequence[memoryview], after: int, at: int) -> list[Pair]:
     """What one backup does to the state before it: each key's newest version up to a timestamp, or its tombstone."""
     versions: list[Pair] = []
     for block in blocks:
         versions += _decode_block(unpacked(block))
-    return mvcc.newest_pairs(versions, 1, at)
+    return mvcc.newest_pairs(versions, after, at)

@@ -25,6 +25,9 @@ from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 from shardforge.storage.rows.rowcodec import RowCodec
 
+Places = frozenset[tuple[int, int]]
+"""Indexes, each as the number of its table's storage and its own."""
+
 
 class _Index(NamedTuple):
     place: bytes
@@ -70,9 +73,14 @@ def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
 class Keys:
     """Turns stored pairs of tables into those of the same tables with new numbers."""
 
-    def __init__(self, tables: Iterable[tuple[Table, Table]], numbers: Numbers) -> None:
-        """`tables`: each as it was, and as it is to be; with the same indexes in the same order."""
+    def __init__(self, tables: Iterable[tuple[Table, Table]], numbers: Numbers, left_out: Places = frozenset()) -> None:
+        """`tables`: each as it was, and as it is to be; with the same indexes in the same order.
+
+        The pairs of the indexes in `left_out` count as those of other tables.
+        """
+        self.left_out = left_out
         self._indexes: dict[bytes, _Index] = {}
+        self._wanted: dict[bytes, _Index] = {}
         self._shard_keys: list[Sequence[int]] = []
         self.spans: list[Bounds] = []
         """The spans of the old keys, in order."""
@@ -86,13 +94,15 @@ class Keys:
                 place = _place(storage_number(new), after.number)
                 index = _Index(place, None, _rows(old, numbers)) if after.primary else _Index(place, shard_key, None)
                 self._indexes[_place(storage_number(old), before.number)] = index
-                spans.update(IndexSpace(old, before).whole())
+                if (storage_number(old), before.number) not in left_out:
+                    self._wanted[_place(storage_number(old), before.number)] = index
+                    spans.update(IndexSpace(old, before).whole())
         self.spans = sorted(spans)
 
     def __call__(self, pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """The pairs of the tables, which come in key order or nearly; others are left out."""
         found: list[tuple[bytes, bytes]] = []
-        indexes = self._indexes
+        indexes = self._wanted
         # Most keys begin as the one before, up to the end of the place. So do the keys of rows that entries hold.
         old = new = old_row = new_row = b""
         index: _Index | None = None
@@ -123,7 +133,7 @@ class Keys:
     def key(self, old: bytes) -> bytes | None:
         """The new key of one pair; None if it is of another table."""
         at = self._at(old, self._shard_keys) if old[:1] == b"g" else _PLACE_AT.get(old[:1], -1)
-        index = self._indexes.get(old[at : at + 8]) if at > 0 else None
+        index = self._wanted.get(old[at : at + 8]) if at > 0 else None
         return None if index is None else old[:at] + index.place + old[at + 8 :]
 
     def _heads(self, key: bytes, shard_key: Sequence[int]) -> tuple[bytes, bytes]:

@@ -1,0 +1,68 @@
+"""The positions of a standby's sequences in the backups that a promotion leaves out.
+
+The first cluster may have handed out every value up to one of them. So each position that was ever written counts, also
+that of a sequence which was dropped, altered or restarted afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import aclosing
+
+from shardforge.backup.state import Changes, Rows, Versions
+from shardforge.encoding.keys import prefix_end
+from shardforge.scheduler.yielding import each, run_preemptible
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Sequence
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.stored_rows import stored_rows
+
+
+async def further_positions(catalog: CatalogStore, later: Iterable[Changes]) -> Versions:
+    """The rows that take this cluster's sequences beyond all that some backups know. The backups are in order."""
+    await catalog.catch_up()
+    [rows] = await stored_rows(catalog.coordinator, codec.SEQUENCE_PREFIX)
+    furthest = await run_preemptible(_Furthest, catalog, dict(rows))
+    for changes in later:
+        for start, take in ((codec.CATALOG_PREFIX, furthest.name), (codec.SEQUENCE_PREFIX, furthest.move)):
+            async with aclosing(changes.written((start, prefix_end(start)))) as parts:
+                async for part in parts:
+                    await run_preemptible(take, part)
+    return furthest.moved
+
+
+class _Furthest:
+    """The furthest position of each sequence so far. Its methods yield."""
+
+    def __init__(self, catalog: CatalogStore, own: dict[bytes, bytes]) -> None:
+        self.moved: Versions = {}
+        self._own = own
+        relations = (one for database in catalog.databases() for one in catalog.current(database.name).relations())
+        self._by_id = {one.id: one for one in each(list(relations)) if isinstance(one, Sequence)}
+        self._by_key = {_key_of(one): one for one in self._by_id.values()}
+
+    def name(self, descriptors: Rows) -> None:
+        """Learn the keys under which sequences have gone on. ALTER SEQUENCE and TRUNCATE give them new ones."""
+        for _, row in each(descriptors):
+            found = codec.decode_row(row)[1]
+            if isinstance(found, Sequence) and found.id in self._by_id:
+                self._by_key[_key_of(found)] = self._by_id[found.id]
+
+    def move(self, positions: Rows) -> None:
+        """Take those of some positions that are further."""
+        for key, row in each(positions):
+            if (sequence := self._by_key.get(key)) is not None:
+                own = _key_of(sequence)
+                if _is_beyond(sequence, row, self.moved.get(own) or self._own.get(own)):
+                    self.moved[own] = row
+
+
+def _key_of(sequence: Sequence) -> bytes:
+    return codec.sequence_key(sequence.storage_id)
+
+
+def _is_beyond(sequence: Sequence, row: bytes, own: bytes | None) -> bool:
+    new = codec.decode_position(row)
+    old = codec.Position(sequence.start, called=False) if own is None else codec.decode_position(own)
+    is_valid = sequence.minimum <= new.last <= sequence.maximum
+    return is_valid and (new.last * sequence.increment, new.called) > (old.last * sequence.increment, old.called)

@@ -1,0 +1,72 @@
+"""What a follower makes of its failures: which are told, when it tries again, and which backups are damaged. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from shardforge.backup.archive import Backup
+from shardforge.backup.cluster import NO_WORKER
+from shardforge.backup.standby.source import SILENCE_SECONDS, SourceError
+from shardforge.backup.state import UnreadableError
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError, TransactionError
+
+PASSING_SECONDS: Final = 30.0
+"""A lost leader, a lost lock or a busy worker is told only after this long. The next attempt usually goes on."""
+PAUSE_SECONDS_MAX: Final = 8
+DAMAGE_SECONDS: Final = 60.0
+"""A standby that has no other step reads a damaged backup again after this long. An operator may have mended it."""
+_PASSING_FAILURES: Final = 3
+"""Two failures may lie far apart only because the step is long."""
+_OF_ONE_FILE: Final = ("XX001", "42501")
+_UNFITTING: Final = "08P01"
+
+
+def is_of_the_place(error: DatabaseError) -> bool:
+    """Whether the backups cannot be read. The standby's own cluster is not at fault then."""
+    return isinstance(error, SourceError | UnreadableError) or error.sqlstate == _UNFITTING
+
+
+def is_passing(error: DatabaseError) -> bool:
+    """Whether the next attempt is likely to succeed."""
+    is_lost = isinstance(error, ConsensusError | NetworkError | TransactionError) and error.sqlstate != _UNFITTING
+    return is_lost or error.sqlstate == NO_WORKER
+
+
+class Failures:
+    """The attempts that have failed in a row."""
+
+    def __init__(self) -> None:
+        self._since_ns: dict[str, int] = {}
+        self._counts: dict[str, int] = {}
+
+    def add(self, error: DatabaseError, began_ns: int, now_ns: int) -> bool:
+        """Count the failure of an attempt, and return whether failures of its kind have lasted too long to pass."""
+        kind = "place" if is_of_the_place(error) else "passing" if is_passing(error) else "own"
+        since_ns = self._since_ns.setdefault(kind, began_ns if kind == "place" else now_ns)
+        self._counts[kind] = count = self._counts.get(kind, 0) + 1
+        least, seconds = (_PASSING_FAILURES, PASSING_SECONDS) if kind == "passing" else (2, SILENCE_SECONDS)
+        return count >= least and now_ns - since_ns >= seconds * 1e9
+
+    @property
+    def pause_seconds(self) -> int:
+        """The time until the next attempt."""
+        return min(max(1, sum(self._counts.values()) // 2), PAUSE_SECONDS_MAX)
+
+
+class Damage(NamedTuple):
+    """Why a backup cannot be read."""
+
+    reason: str
+    found_ns: int
+    while_promoting: bool
+
+    def is_due(self, now_ns: int, *, promoting: bool) -> bool:
+        """Whether the backup is read again. A promotion does so once, before it goes on without the backup."""
+        return not self.while_promoting if promoting else now_ns - self.found_ns >= DAMAGE_SECONDS * 1e9
+
+
+def is_damaged(backup: Backup, error: UnreadableError, names: Mapping[str, int]) -> bool:
+    """Whether a failure is that of a backup itself, which is still usable by its manifest. `names` lists its folder."""
+    lacks_file = any(names.get(f"{backup.id}/{file.name}") != file.size for file in backup.files)
+    return f"{backup.folder}/manifest" in names and (lacks_file or error.sqlstate in _OF_ONE_FILE)
