@@ -6,13 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
-from shardforge.backup import state
+from shardforge.backup import creation, state
 from shardforge.backup.archive import Archive, Backup
-from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge, remove_superseded
 from shardforge.backup.plan import Selection
@@ -41,12 +40,15 @@ class Pair:
 
     def __init__(self) -> None:
         self.archive = memory_archive()
+        self.seen: Any = self.archive.place
+        """The place as the standby reaches it."""
         worlds = World(1), World(2)
         worlds[1].places["/place"] = self._open
         self.nodes = [SimNode(worlds[0], 1, 1), SimNode(worlds[1], 1, 1, streaming=True)]
 
     async def _open(self, *_: str) -> Archive:
-        return self.archive
+        archive = self.archive
+        return Archive(self.seen, archive.header, archive.codec, archive.run, archive.token)
 
     async def start(self) -> None:
         for node in self.nodes:
@@ -60,7 +62,9 @@ class Pair:
             await self.first.execute(statement)
 
     async def back_up(self, **options: Any) -> Backup:
-        return await create(LocalCluster(self.first.instance), self.archive, **{"keep_seconds": 600.0, **options})
+        return await creation.create(
+            LocalCluster(self.first.instance), self.archive, **{"keep_seconds": 600.0, **options}
+        )
 
     async def follow(self, delay_seconds: float = 0.0) -> None:
         await Roles(self.standby.instance, self._open).follow("/place", "", delay_seconds)
@@ -247,13 +251,13 @@ def test_a_later_full_backup_takes_a_standby_past_a_file_that_cannot_be_read(fau
         await pair.follow(delay_seconds=3600)
         await pair.run("DELETE FROM t WHERE n < 3")
         bad = await pair.back_up()
+        await pair.run("DELETE FROM t WHERE n = 5")
+        await pair.back_up()
         name = f"{bad.id}/{bad.files[0].name}"
         data = await pair.archive.place.get(name)
         await (
             pair.archive.place.put(name, b"?" + data[1:]) if fault == "damaged" else pair.archive.place.delete([name])
         )
-        await pair.run("DELETE FROM t WHERE n = 5")
-        await pair.back_up()
         if standby != "is promoted":
             await pair.follow()
             await pair.until(lambda record: f"backup {bad.id} cannot be applied" in record.error)
@@ -267,6 +271,28 @@ def test_a_later_full_backup_takes_a_standby_past_a_file_that_cannot_be_read(fau
         await pair.assert_same("SELECT n FROM t ORDER BY n")
 
     on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_standby_that_keeps_up_lists_little_and_reads_no_later_full_backup(pair: Pair) -> None:
+    own = pair.seen = Mock(wraps=pair.archive.place)
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT generate_series(1, 99) n")
+    await pair.pass_on("DELETE FROM t WHERE n = 1")
+    own.reset_mock()
+    with patch.object(creation, "FULL_SECONDS", 0):
+        await pair.pass_on("DELETE FROM t WHERE n = 2", in_series=True)
+    await pair.pass_on("DELETE FROM t WHERE n = 3", in_series=True)
+    newest = (await pair.archive.backups())[-1]
+    full = await creation.finish_full(LocalCluster(pair.first.instance), pair.archive, newest)
+    assert all(call.args[1] for call in own.names.call_args_list), "each listing begins at a backup"
+    await pair.run("DELETE FROM t WHERE n = 4")
+    await pair.back_up(in_series=True)
+    await pair.promote()
+    await pair.assert_same("SELECT sum(n) FROM t")
+    read = {call.args[0].partition("/")[0] for call in own.part.call_args_list}
+    assert (len(read), full.id in read) == (3, False)
 
 
 @pytest.mark.slow

@@ -132,7 +132,10 @@ class Follower:
             return False
         archive = await self._archive(record)
         try:
-            return await self._go_on(archive, await archive.survey(), record)
+            # A full backup ends long after later ones. It matters only to a standby that they do not take on.
+            needs_all = record.promoting or record.error or self._damaged
+            survey = await (archive.survey(id_of(record.applied)) if needs_all else archive.recent())
+            return await self._go_on(archive, survey, record)
         except UnreadableError as error:
             backup = next((one for one in (await archive.survey()).usable if one.folder == error.folder), None)
             if backup is None:  # it is merged or pruned, or the survey leaves it out by now
