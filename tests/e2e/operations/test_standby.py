@@ -19,8 +19,10 @@ import pytest
 
 import shardforge
 from shardforge import testing
+from shardforge.cli.standby import shown_moment
 from shardforge.errors import DatabaseError
-from tests.e2e.commands import command, command_at
+from tests.e2e.commands import END_SECONDS_MAX, command, command_at
+from tests.e2e.forks import Fork
 from tests.e2e.pages import blocks
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
@@ -161,8 +163,53 @@ def test_a_standby_takes_the_place_of_a_lost_cluster(regions: Regions) -> None:
 
     regions.over.set()
     first.start()
-    assert "another cluster" in command_at(first, "standby", "demote").stderr
+    assert status(second)["backups"]["last_error"] is None
+    assert "the writes are stopped" in command_at(first, "standby", "demote").stderr
+    assert "has taken over the place" in command_at(first, "standby", "promote").stderr
     assert rows(first, "SELECT pg_is_in_recovery()") == [(True,)]
+    assert command_at(first, "standby", "promote", "--force").stdout == "the cluster takes writes\n"
+
+
+def test_a_delayed_standby_says_what_its_promotion_waits_for_and_is_promoted_now(regions: Regions) -> None:
+    first, second = regions.first, regions.second
+    regions.over.set()
+    said = command_at(second, "standby", "follow", regions.place, "--delay", "1h")
+    assert "replaces this cluster's roles, passwords" in said.stderr
+    rows(first, "DROP TABLE sale")
+    regions.run(blocks(PAGE, "sh", "A planned switch")[0].splitlines()[0])
+    until(lambda: shown_moment(status(second)["standby"]["newest_backup_us"]) == regions.moment)
+    assert status(second)["standby"]["delay_seconds"] == 3600
+    assert "either --to or --now" in command_at(second, "standby", "promote", "--now", "--to", regions.moment).stderr
+
+    with psycopg.connect(second.dsn, dbname="shop") as reader:
+        reader.execute("TABLE sale")  # the step that drops the table waits for this transaction
+        errors = second.folder / "promote"
+        waiting = Fork(["standby", "promote", "--host", second.advertised], {}, errors)
+        try:
+            until(lambda: errors.exists() and "promote --now" in errors.read_text())
+            done = command_at(second, "standby", "promote", "--now")
+            assert waiting.wait(END_SECONDS_MAX) == 0
+        finally:
+            waiting.kill()
+            waiting.stdout.close()
+    assert "the cluster takes writes" in done.stdout
+    assert "may have later commits" in done.stderr
+    rows(second, "DELETE FROM sale")  # the table is still there
+
+
+def test_only_a_superuser_changes_the_role(fresh: ServerProcess, tmp_path: Path) -> None:
+    fresh.start()
+    with fresh.connect() as connection:
+        connection.execute("CREATE USER clerk PASSWORD 'secret'; ALTER ROLE shardforge PASSWORD 'right'")
+        connection.execute("ALTER SYSTEM SET security.authentication = 'scram-sha-256'")
+        host, demote = ("--host", fresh.advertised), ("demote", "--no-backup")
+        assert command("standby", *demote, *host).returncode != 0
+        for words in (demote, ("follow", tmp_path), ("promote", "--take-over")):
+            refused = command("standby", *words, *host, "--user", "clerk", settings={"PGPASSWORD": "secret"})
+            assert "must be superuser" in refused.stderr
+        assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(False,)]
+        assert "takes no writes" in command("standby", *demote, *host, settings={"PGPASSWORD": "right"}).stdout
+        assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(True,)]
 
 
 def test_a_standby_is_promoted_although_its_place_is_lost(regions: Regions) -> None:
