@@ -92,6 +92,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The backups of {{ $labels.job }} fail. shardforge cluster status shows the error."
+      - alert: ShardForgeBackupChoresFail
+        expr: max by (job) (shardforge_backup_chores_failing) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backups of {{ $labels.job }} are damaged, or their full backup, merging or pruning fails. shardforge cluster status shows the error."
       # Backups that commands make have no interval, and are late after a day.
       - alert: ShardForgeBackupLate
         expr: >-

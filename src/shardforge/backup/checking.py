@@ -8,16 +8,29 @@ from shardforge.errors import DatabaseError
 
 
 async def problem_of(
-    archive: Archive, backup: Backup, progress: Progress = silent, done: int = 0, total: int = 0
+    archive: Archive,
+    backup: Backup,
+    progress: Progress = silent,
+    done: int = 0,
+    total: int = 0,
+    *,
+    unpacks: bool = True,
 ) -> str:
-    """Read a backup, and return the first thing that is wrong with it."""
+    """Read a backup, and return the first thing that is wrong with it.
+
+    Unless it `unpacks` the blocks, only their checksums are compared, which does not hold the interpreter.
+    """
     problem = ""
     for file in backup.files:
         try:
             where = f"{backup.id}/{file.name}"
             count = 0
             for block in (await archive.index(where, file.size)).blocks:
-                count += len(await archive.pairs(where, block))
+                if unpacks:
+                    count += len(await archive.pairs(where, block))
+                else:
+                    await archive.packed(where, block)
+                    count += block.count
                 progress(done + block.offset + block.length, total)
             if count != file.count:
                 problem = problem or f"{where} has {count} versions, not {file.count}"

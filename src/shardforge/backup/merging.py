@@ -10,6 +10,7 @@ Memory holds a block of each part, and the file that is written.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, Sequence
@@ -33,22 +34,25 @@ GRACE_SECONDS: Final = 300
 """Parts stay until the newest backup is this much later than their merge, so that few readers have to look again."""
 _STEP_PAIRS: Final = 256
 """One sort takes this many pairs of each part at most, as it holds the interpreter."""
+REST_IN_A_NODE: Final = 6.0
+"""In a node, a merge rests this many times as long as it has sorted. The event loop waits for a thread that sorts."""
 
 _key: Final = itemgetter(0)
 
 log = logging.getLogger("shardforge.backup")
 
 
-async def merge(archive: Archive) -> list[Backup]:
+async def merge(archive: Archive, rest: float = 0.0) -> list[Backup]:
     """Make all merges that are due, and remove the parts of earlier ones. Returns the new backups.
 
+    After each sort it pauses `rest` times as long.
     It begins with what the archive knows, and lists only the folders that it changes.
     Nothing is merged without the right to delete, as the place would only grow by it. Raises StorageError.
     """
-    return await _merge_after(archive, Timestamp(0))
+    return await _merge_after(archive, Timestamp(0), rest)
 
 
-async def _merge_after(archive: Archive, after: Timestamp) -> list[Backup]:
+async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[Backup]:
     made: list[Backup] = []
     while True:
         survey = await archive.known()
@@ -65,7 +69,7 @@ async def _merge_after(archive: Archive, after: Timestamp) -> list[Backup]:
                 raise
             log.debug("backups are not merged: %s", error.message)
             return made
-        if (merged := await _merge_parts(archive, due)) is not None:
+        if (merged := await _merge_parts(archive, due, rest)) is not None:
             made.append(merged)
 
 
@@ -121,7 +125,7 @@ async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backu
         await archive.place.delete([manifest])
 
 
-async def _merge_parts(archive: Archive, due: Merge) -> Backup | None:
+async def _merge_parts(archive: Archive, due: Merge, rest: float) -> Backup | None:
     """Return the merged backup; None if a part cannot be read, or if another process has merged or removed one."""
     first, last = due.parts[0], due.parts[-1]
     subfolder = f"merged-{due.level:02}-{archive.token()[:16]}-{last.id}"
@@ -131,9 +135,9 @@ async def _merge_parts(archive: Archive, due: Merge) -> Backup | None:
         return (await archive.survey(first.id)).usable
 
     try:
-        await _write_files(archive, due.parts, subfolder, files)
+        await _write_files(archive, due.parts, subfolder, files, rest)
         merged = _merged(due, subfolder, files)
-        if problem := await problem_of(archive, merged):
+        if problem := await problem_of(archive, merged, unpacks=False):
             raise StorageError(f"a merged backup cannot be read back: {problem}")
     except StorageError:
         await archive.discard([f"{last.id}/{file.name}" for file in files])
@@ -178,9 +182,11 @@ def _are_usable(parts: Sequence[Backup], usable: Sequence[Backup]) -> bool:
     return _folders(parts) <= _folders(usable)
 
 
-async def _write_files(archive: Archive, parts: Sequence[Backup], subfolder: str, files: list[File]) -> None:
+async def _write_files(
+    archive: Archive, parts: Sequence[Backup], subfolder: str, files: list[File], rest: float
+) -> None:
     """Store all versions of the parts, and add each stored file to `files`."""
-    last = parts[-1]
+    last, now = parts[-1], asyncio.get_running_loop().time
 
     def new_writer() -> FileWriter:
         return FileWriter(archive.codec, f"{last.id}/{subfolder}/{len(files) + 1:06}.sfb")
@@ -196,11 +202,14 @@ async def _write_files(archive: Archive, parts: Sequence[Backup], subfolder: str
         while not sorter.is_done:
             for number in sorter.hungry():
                 sorter.feed(number, await anext(readers[number], None))
+            began = now()
             await archive.run(partial(sorter.sort_into, writer))
+            if rest:
+                await asyncio.sleep(rest * (now() - began))
             if writer.size >= FILE_BYTES and not sorter.is_done:
                 await store(writer, sorter.last)
                 writer = new_writer()
-                await _merge_after(archive, last.until)  # new backups do not pile up behind a long merge
+                await _merge_after(archive, last.until, rest)  # new backups do not pile up behind a long merge
     finally:
         for reader in readers:
             await reader.aclose()

@@ -130,6 +130,7 @@ AGE, INTERVAL = "shardforge_backup_age_seconds", "shardforge_backup_interval_sec
 SCENES = [
     ({"shardforge_backup_failing": "0+0x37 1 1 1", "shardforge_backup_missing": "0+0x40"}, {"BackupFails"}),
     ({"shardforge_backup_failing": "0+0x39 1", AGE: "590+0x40", INTERVAL: "600+0x40"}, set()),
+    ({"shardforge_backup_chores_failing": "2+0x40"}, {"BackupChoresFail"}),
     ({AGE: "0+60x40", INTERVAL: "10+0x40"}, {"BackupLate"}),
     ({AGE: "80000+60x40"}, set()),
     ({AGE: "95000+60x40"}, {"BackupLate"}),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any
@@ -11,7 +12,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from shardforge.backup import creation
+from shardforge.backup import creation, levels
 from shardforge.backup.archive import FORMAT, HEADER, Archive, Header, Started, chain
 from shardforge.backup.blocks import Codec
 from shardforge.backup.ownership import Claim
@@ -19,6 +20,7 @@ from shardforge.backup.schedule import rules, series
 from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup_metrics
 from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
+from shardforge.config import Config
 from shardforge.config.live import ClusterRole
 from shardforge.errors import QueryError
 from shardforge.sim.run import simulate
@@ -26,6 +28,7 @@ from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.txn.internal import transact
+from shardforge.versions import ClusterVersion
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.slow import slow_after
@@ -241,6 +244,19 @@ def test_a_longer_interval_costs_no_moment(monkeypatch: pytest.MonkeyPatch) -> N
     play(scene)
 
 
+def test_the_schedule_waits_for_the_clusters_version() -> None:
+    async def scene(cluster: Cluster) -> None:
+        with pytest.raises(QueryError, match="need cluster version") as caught:
+            await Stage(cluster).schedule()
+        assert caught.value.sqlstate == "55000"
+        await Stage(cluster).run("ALTER SYSTEM RESET backup.destination")
+
+    def held(config: Config) -> Config:
+        return dataclasses.replace(config, cluster=dataclasses.replace(config.cluster, hold_version=True))
+
+    run_scene(scene, nodes=1, shards=1, version=ClusterVersion.V0_4, configure=held)
+
+
 async def a_slow_full_backup(s: Stage, monkeypatch: pytest.MonkeyPatch) -> str:
     """Have a full backup begin whose file does not arrive, and return its id."""
     await s.schedule("1s")
@@ -333,6 +349,14 @@ def test_a_cluster_that_takes_no_writes_makes_no_backups_and_is_not_late(role: C
 
 @pytest.mark.parametrize("seed", slow_after(0, range(1, 5)))
 def test_backups_go_on_under_all_faults(seed: int) -> None:
+    assert not simulate(seed, minutes=0.2, workload="scheduled").violations
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(5, 8))
+def test_full_backups_beside_the_others_bear_all_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(creation, "FULL_SECONDS", 3)
+    monkeypatch.setattr(levels, "FAN_IN", 3)
     assert not simulate(seed, minutes=0.2, workload="scheduled").violations
 
 

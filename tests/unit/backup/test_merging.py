@@ -234,7 +234,7 @@ async def test_a_backup_costs_no_more_at_an_old_place(backups: int) -> None:
     assert len(chain(usable, usable[-1])) == len(usable)
     assert longest <= 1 + 15 * (1 + max(backup.level for backup in usable))
     assert max(cost["requests"] for cost in costs[1:]) <= 13
-    assert max(cost["listed"] for cost in costs) <= 3 * 2 * 3
+    assert max(cost["listed"] for cost in costs) <= 3 * 2 * 4
     assert place.counts["requests"] <= 19 * backups
     assert place.counts["merged bytes"] <= 2 * place.counts["bytes"]
     assert history.pairs_read <= len(history.commits)

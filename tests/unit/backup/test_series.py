@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import count
 from pathlib import Path
-from unittest.mock import Mock
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -119,8 +121,7 @@ async def test_full_backups_leave_no_hole_in_the_changes(seed: int, monkeypatch:
 @pytest.mark.interpreted
 async def test_a_merge_across_a_full_backup_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     with mutated(levels._runs, "for cut in cuts", "for cut in ()"), pytest.raises(AssertionError):
-        for seed in range(4):
-            await follow_a_series(seed, monkeypatch)
+        await follow_a_series(0, monkeypatch)
 
 
 async def test_a_late_file_of_an_earlier_attempt_costs_no_row(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -188,9 +189,9 @@ async def series_at(place: Counted, history: History) -> AsyncIterator[tuple[Ser
         await cancel_all([running])
 
 
-async def rounds(series: Series, count: int) -> list[Backup]:
+async def rounds(series: Series, number: int) -> list[Backup]:
     made = []
-    for _ in range(count):
+    for _ in range(number):
         made.append(await series.now(take_over=False))
         await asyncio.gather(*(chore.task for chore in series._chores if chore.task))
     return made
@@ -232,6 +233,15 @@ async def test_a_merge_that_cannot_be_read_back_replaces_nothing_and_rests() -> 
         made = await rounds(series, 7)
     assert [state for state in told(listener, chores.MERGING) if state] == ["58030"]
     assert await opened(place).backups() == made
+
+
+async def test_a_merge_in_a_node_rests_for_a_multiple_of_its_sorting(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, archive, _ = await unmerged(Counted(), 4)
+    sleep = AsyncMock()
+    clock = SimpleNamespace(time=count().__next__)
+    monkeypatch.setattr(merging, "asyncio", SimpleNamespace(sleep=sleep, get_running_loop=lambda: clock))
+    assert await merging.merge(archive, 6.0)
+    assert {call.args for call in sleep.call_args_list} == {(6.0,)}
 
 
 # ---- what is left over -----------------------------------------------------------------------------

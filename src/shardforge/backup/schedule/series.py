@@ -39,7 +39,7 @@ class Listener(Protocol):
         ...
 
     def made(self, backup: Backup, spans: Spans) -> None:
-        """A backup is finished. A full one that was made `beside` the others is older than the newest."""
+        """A backup is finished. A full one that was made beside the others is not the newest."""
         ...
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
@@ -267,7 +267,8 @@ class Series:
         self._full.begin(partial(self._finish_full, archive, newest))
         since = pruned_before(self._terms, newest.time_us, self._wall_us())
         self._pruning.begin(partial(self._prune, archive, since))
-        self._merging.begin(partial(merging.merge, archive))  # one that is under way also takes the new backups
+        rest = merging.REST_IN_A_NODE if self._scheduled else 0.0
+        self._merging.begin(partial(merging.merge, archive, rest))  # one that is under way also takes the new backups
 
     async def _finish_full(self, archive: Archive, newest: Backup) -> None:
         pace = Pace()

@@ -34,6 +34,7 @@ from shardforge.txn.store import Store
 DESTINATION = "s3://simulated"
 OUTAGE_SECONDS = (0.1, 3.0)
 DELAY_SECONDS_MAX = 0.005
+FULL_SECONDS = 2.0
 WAIT_SECONDS = 15.0
 """Without faults, the controller has so long for each thing that the judge awaits."""
 _HEADER = Header(FORMAT, "place")
@@ -123,6 +124,7 @@ class Scheduled(BackedUp):
         """A transfer; now and then a fault of the place, or a restore."""
         if self._place is None:
             self._place = FlakyPlace(client.places, client.random)
+            self._place.full_seconds = FULL_SECONDS
             self._archive = self._place.steady_archive()
         chance = client.random.random()
         if client.number == 0 and not self._is_set:
@@ -154,7 +156,7 @@ class Scheduled(BackedUp):
         record = await _record_after(session, await session.instance.store.coordinator.oracle.next())
         if record is None:
             return [f"no backup was made for {WAIT_SECONDS:g} s without faults"]
-        there = spans_of(await self._archive.backups())
+        there = spans_of([one for one in await self._archive.backups() if not one.beside])  # as a standby needs them
         wrong = [
             f"the moments from {before[1]} to {after[0]} are missing"
             for before, after in pairwise(there)
