@@ -80,13 +80,15 @@ async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -
     """
     ripe = _ripe(survey)
     folders = [backup.id for backup in superseded(survey.superseded, ripe)]
-    folders += [] if is_merging else _strays(survey, ripe)
+    if not is_merging:
+        folders += _strays(survey, ripe)
     if not folders:
         return
     survey = await archive.survey(min(folders))  # the merged backups must still be there
     ripe = _ripe(survey)
-    for names in () if is_merging else _strays(survey, ripe).values():
-        await archive.place.delete(names)
+    if not is_merging:
+        for names in _strays(survey, ripe).values():
+            await archive.place.delete(names)
     await remove_superseded(archive, survey, ripe)
     await archive.survey(min(folders))
 
