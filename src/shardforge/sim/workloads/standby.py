@@ -213,9 +213,14 @@ class Standby:
             return
         [state] = await rows_of(session, STATE)
         number = state[0]
-        if number is None or number < least or state != self._first.states[number]:
+        if number is None or number < least or not self._was_state(number, state):
             self.wrong.append(f"the standby shows {state}, after transaction {least}, as the first cluster never did")
         self.seen = max(self.seen, number or 0)
+
+    def _was_state(self, number: int, state: tuple[Any, ...]) -> bool:
+        """Whether an answer is that of a transaction. Amid steps, its roles may be those of a later one (rule R9)."""
+        states = self._first.states[number : None if self._last is None else number + 1]
+        return bool(states) and state[:-1] == states[0][:-1] and any(state[-1] == later[-1] for later in states)
 
     async def judge(self, session: Session) -> list[str]:
         """Promote the standby if nobody has, and check what it has."""
