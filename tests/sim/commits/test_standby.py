@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
+from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
@@ -38,13 +39,13 @@ Scene = Callable[["Pair"], Awaitable[None]]
 class Pair:
     """A first cluster and a standby of one node each, and their place."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, streaming: bool) -> None:
         self.archive = memory_archive()
         self.seen: Any = self.archive.place
         """The place as the standby reaches it."""
         worlds = World(1), World(2)
         worlds[1].places["/place"] = self._open
-        self.nodes = [SimNode(worlds[0], 1, 1), SimNode(worlds[1], 1, 1, streaming=True)]
+        self.nodes = [SimNode(worlds[0], 1, 1), SimNode(worlds[1], 1, 1, streaming=streaming)]
 
     async def _open(self, *_: str) -> Archive:
         archive = self.archive
@@ -112,9 +113,9 @@ class Pair:
         return last
 
 
-def on_a_pair(scene: Scene) -> Callable[[], None]:
+def on_a_pair(scene: Scene, *, streaming: bool = True) -> Callable[[], None]:
     async def run() -> None:
-        pair = Pair()
+        pair = Pair(streaming=streaming)
         try:
             await pair.start()
             await scene(pair)
@@ -440,7 +441,7 @@ def test_a_sequence_repeats_no_number_of_the_backups_that_a_promotion_leaves_out
 
 
 @pytest.mark.slow
-@on_a_pair
+@partial(on_a_pair, streaming=False)  # a shard is swept after a large transaction
 async def test_the_versions_that_a_step_replaces_are_collected(pair: Pair) -> None:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t AS SELECT generate_series(1, 100) n")
@@ -467,15 +468,19 @@ async def test_a_standby_warns_when_it_loses_its_passwords(pair: Pair) -> None:
 @on_a_pair
 async def test_reindex_leaves_the_guards_of_a_deferrable_key(pair: Pair) -> None:
     await pair.follow()
-    await pair.pass_on("CREATE TABLE t (n int UNIQUE DEFERRABLE); INSERT INTO t VALUES (1), (2)")
+    await pair.pass_on(
+        "CREATE TABLE t (n int UNIQUE DEFERRABLE, m int UNIQUE DEFERRABLE); INSERT INTO t VALUES (1), (2)"
+    )
     with patch.object(purge, "_remove", wraps=purge._remove) as removals:
         await pair.run("REINDEX TABLE t; UPDATE t SET n = 3 - n")
         await pair.pass_on_the_purge()
         await leftovers(pair.standby.instance)
-    [index] = [one for one in next(pair.standby.instance.catalog.current("shardforge").tables()).indexes if one.guarded]
+    guards = {
+        index.constraint_oid for index in next(pair.standby.instance.catalog.current("shardforge").tables()).indexes
+    }
     here = [call.args[1] for call in removals.call_args_list if call.args[0] is pair.standby.coordinator]
     assert here
-    assert index.constraint_oid not in [space.index.number for dropped in here for space in purge.spaces_of(dropped)]
+    assert guards.isdisjoint(space.index.number for dropped in here for space in purge.spaces_of(dropped))
     await pair.promote()
     with pytest.raises(DatabaseError, match="duplicate key"):
         await pair.standby.execute("INSERT INTO t VALUES (1)")
