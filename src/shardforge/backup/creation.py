@@ -124,6 +124,8 @@ async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Pro
         claim = await admit(archive, survey.usable, held, take_over=asked.take_over)
         if not _has_all(survey, held):  # another backup may have ended before the hold
             survey = await archive.survey()
+        if asked.keep_seconds and not asked.full and await _adopt(cluster, archive, survey, held, asked.keep_seconds):
+            held, has_changes = await _hold(cluster, hold, wants_changes=True)
         unfinished = await archive.unfinished(survey)
         place = await _unfinished(cluster, archive, held, unfinished, asked, progress)
     except QueryError:
@@ -156,6 +158,22 @@ def _has_all(survey: Survey, held: Held) -> bool:
     """Whether a survey has each backup that the cluster remembers."""
     ends = {backup.until for backup in (*survey.usable, *survey.superseded)}
     return all(until in ends for until in (held.last, held.full, held.newest) if until)
+
+
+async def _adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, keep_seconds: float) -> bool:
+    """Tell the cluster of a full backup whose attempt ended just after its manifest, and return whether there is one.
+
+    Otherwise it would be made again, and the moments in between would be lost.
+    """
+    last = survey.usable[-1] if survey.usable else None
+    if last is None or not last.full or last.until != held.newest or (last.until == held.full and held.last):
+        return False
+    try:
+        await _keep_for_next(cluster, archive, last, keep_seconds, 0.0)
+    except DatabaseError as error:
+        if error.sqlstate != "55000":  # the changes since then are not kept any more
+            raise
+    return True
 
 
 async def _store(

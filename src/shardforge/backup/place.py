@@ -168,8 +168,9 @@ class StoredPlace:
         if start and self._folder is not None:  # obstore would walk through the earlier folders too
             later = [path.name for path in self._folder.iterdir() if path.name >= start and path.is_dir()]
             return {name: size for folder in sorted(later) for name, size in self._names(folder, "").items()}
-        listed = obstore.list(self._store, prefix or None, offset=start or None)
-        found = {one["path"]: one["size"] for batch in listed for one in batch}
+        # SeaweedFS passes over a whole folder if the offset is its name.
+        listed = obstore.list(self._store, prefix or None, offset=start[:-1] or None)
+        found = {one["path"]: one["size"] for batch in listed for one in batch if one["path"] >= start}
         found.pop(prefix, None)  # a provider's console makes a folder as an empty object with the folder's name
         return found
 

@@ -22,7 +22,7 @@ from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
 from shardforge.config import Config
 from shardforge.config.live import ClusterRole
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, StorageError
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
@@ -241,6 +241,24 @@ def test_a_longer_interval_costs_no_moment(monkeypatch: pytest.MonkeyPatch) -> N
         assert await s.spans() == 1
 
     monkeypatch.setattr(rules, "OUTAGE_SECONDS", 1.0)
+    play(scene)
+
+
+def test_a_first_backup_whose_last_answer_is_lost_is_not_made_again() -> None:
+    async def scene(s: Stage) -> None:
+        put = s.place.put
+
+        async def unanswered(name: str, data: bytes) -> None:
+            await put(name, data)
+            if name.endswith("/manifest"):
+                s.place.put = put
+                raise StorageError("the line is cut")
+
+        s.place.put = unanswered
+        await s.schedule("1s")
+        await s.next_backup()
+        assert ([backup.full for backup in await s.archive.backups()], await s.spans()) == ([True, False], 1)
+
     play(scene)
 
 
