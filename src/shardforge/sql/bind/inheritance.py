@@ -59,9 +59,11 @@ def ancestor_types(catalog: CatalogSnapshot | None, type_oid: int) -> list[int]:
     return list(dict.fromkeys([*parents, *(far for parent in parents for far in ancestor_types(catalog, parent))]))
 
 
-def origin_of_check(catalog: CatalogSnapshot, table: Table, expression: str) -> Table:
+def origin_of_check(catalog: CatalogSnapshot | None, table: Table, expression: str) -> Table:
     """The farthest ancestor that hands a CHECK down to a table, or the table itself."""
-    for parent in map(catalog.table_by_id, table.inheritance.parents if table.inheritance else ()):
+    if catalog is None or table.inheritance is None:
+        return table
+    for parent in map(catalog.table_by_id, table.inheritance.parents):
         if parent is not None and any(one.expression == expression and not one.no_inherit for one in parent.checks):
             return origin_of_check(catalog, parent, expression)
     return table

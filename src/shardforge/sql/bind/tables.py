@@ -141,7 +141,7 @@ def _as_known_to(expression: str | Node, row: Visible, table: Table, shared: Sha
     """A table's row as an expression knows it. The whole row of an inherited CHECK is that of the parent."""
     if not isinstance(expression, str) or not has_whole_row(expression):
         return row
-    owner = table if shared.catalog is None else origin_of_check(shared.catalog, table, expression)
+    owner = origin_of_check(shared.catalog, table, expression)
     if owner is table:
         return Visible(STORED_ROW, row.columns, row.item)
     own = {column.name: column for column in row.columns}
