@@ -31,6 +31,7 @@ from shardforge.backup.standby.definitions import (
     plan_of,
     put_aside,
     tables_in,
+    take_oids,
     unreadable_tables,
     without_unfinished,
     write_definitions,
@@ -62,7 +63,7 @@ _ROWS: Final = [(KEY_SPACE_START, META_START)]
 _COMMIT_KEYS: Final = tuple(map(commit_key_prefix, range(BUCKETS)))
 _UNDECIDED_SECONDS: Final = 0.1
 _MIXED: Final = b"mixed"
-"""The position of a landing that has changed its moment. The rows that are there have to be compared."""
+"""The position of a landing that was given up. The rows that are there have to be compared."""
 
 Parts = AsyncGenerator[Versions, None]
 
@@ -95,7 +96,7 @@ class Applier:
             plan = plan_of(tables)
             keys = await run_preemptible(Keys, plan.tables, Numbers({}), read)
             if any(map(keys.key, await changes.sample(keys.spans))):  # else they are fewer than a block's rows
-                record = await self._begin_ahead(record, step, tables)
+                record = await self._begin_ahead(record, step, tables, definitions)
                 await self._land(changes, plan, keys, record)
                 rows = _not_landed(rows, keys)
         await self._commit_step(record, step, rows, definitions, passed)
@@ -107,6 +108,7 @@ class Applier:
         if not record.applied:
             record = await self._begin_landing(step, definitions)
         if record.applied or record.position == _MIXED:
+            record = await self._end_landing(record) if record.landing > record.applied else record
             rows = _differences(self._coordinator, state, keys)
         else:
             await self._land(state, plan, keys, record)
@@ -125,6 +127,7 @@ class Applier:
             if not record.landing:
                 await self._check_unused()
                 await put_aside(transaction, definitions)
+                await take_oids(transaction, definitions)
             position = _MIXED if record.landing else b""
             record = replace(record, cluster=step.backup.cluster, landing=step.at, position=position)
             write_record(transaction, record)
@@ -139,12 +142,13 @@ class Applier:
         if any(await stored_rows(self._coordinator, codec.DROPPED_PREFIX, PLANS_PREFIX)):
             raise QueryError("this cluster still has the rows of dropped tables, or of an unfinished restore", "55000")
 
-    async def _begin_ahead(self, before: Record, step: Step, tables: list[Table]) -> Record:
+    async def _begin_ahead(self, before: Record, step: Step, tables: list[Table], definitions: Versions) -> Record:
         async def begin(transaction: Transaction) -> Record:
             await transaction.claim(_TURN)
             record = _unmoved(await locked_record(transaction), before)
-            if record.landing != step.at:
+            if record.landing != step.at or record.position == _MIXED:
                 await note_landed(transaction, tables)
+                await take_oids(transaction, definitions)
                 record = replace(record, landing=step.at, position=b"")
                 write_record(transaction, record)
             return record
@@ -154,17 +158,25 @@ class Applier:
         await self._history.is_applied(await self._coordinator.oracle.next())
         return record
 
-    async def _land(self, source: State | Changes, plan: Plan, keys: Keys, begun: Record) -> None:
-        def still(record: Record | None) -> Record:
-            if record is not None and record.position == _MIXED:
-                raise _overtaken()
-            return _unmoved(record, begun)
+    async def _end_landing(self, before: Record) -> Record:
+        """Return when no more files can arrive. A comparison would not see those of a landing that was given up."""
 
+        async def end(transaction: Transaction) -> Record:
+            await transaction.claim(_TURN)
+            record = replace(_unmoved(await locked_record(transaction), before), position=_MIXED)
+            write_record(transaction, record)
+            return record
+
+        record = await transact(self._coordinator, end)
+        await self._history.is_applied(await self._coordinator.oracle.next())
+        return record
+
+    async def _land(self, source: State | Changes, plan: Plan, keys: Keys, begun: Record) -> None:
         async def check() -> None:
-            still(await read_record(self._coordinator))
+            _unmoved(await read_record(self._coordinator), begun)
 
         async def note(transaction: Transaction) -> None:
-            record = still(await locked_record(transaction))
+            record = _unmoved(await locked_record(transaction), begun)
             write_record(transaction, replace(record, position=max(record.position, position), error=""))
 
         try:
@@ -253,10 +265,14 @@ def _overtaken() -> TransactionError:
 
 
 def _unmoved(record: Record | None, before: Record) -> Record:
-    """Raises: 40001 if another controller has taken a step, or has begun to land another moment."""
-    if record is None or (record.applied, record.landing) != (before.applied, before.landing):
+    """Raises: 40001 if another controller has taken a step, or has begun or ended a landing."""
+    if record is None or _stage(record) != _stage(before):
         raise _overtaken()
     return record
+
+
+def _stage(record: Record) -> tuple[int, int, bool]:
+    return record.applied, record.landing, record.position == _MIXED
 
 
 async def _passed(changes: Changes, definitions: Versions) -> list[Table]:

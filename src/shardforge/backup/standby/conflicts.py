@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
+from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table, Trigger
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.snapshot import Change, Descriptor
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
@@ -27,10 +27,10 @@ _AGAIN_SECONDS: Final = 0.5
 _UNREAD: Final = ("version", "comment", "column_comments", "acl", "column_acls")
 """The fields of all relations whose change disturbs no reader. A change of a field that is not named here does."""
 _GROWING: Final = (
-    *("indexes", "checks", "foreign_keys", "triggers", "partitions"),
+    *("indexes", "foreign_keys", "triggers", "partitions"),
     *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),
 )
-"""The same for a table that has lost none of its parts."""
+"""The same for a table that has lost none of its parts. A CHECK is not among them, because plans rely on it."""
 
 log = logging.getLogger("shardforge.standby")
 
@@ -91,7 +91,7 @@ def is_borne(old: Descriptor, new: Descriptor | None) -> bool:
 
 def _parts(table: Table) -> set[int]:
     """The oids of what belongs to a table, without its indexes. A dump fails if one of them goes while it runs."""
-    named: list[Check | ForeignKey | Trigger] = [*table.checks, *table.foreign_keys, *table.triggers]
+    named: list[ForeignKey | Trigger] = [*table.foreign_keys, *table.triggers]
     children = () if table.inheritance is None else table.inheritance.children
     return {*(part.oid for part in named), *table.partitions, *children}
 

@@ -61,6 +61,13 @@ async def put_aside(transaction: Transaction, rows: Versions) -> None:
     await put_locked(transaction, {_ASIDE + key: value for key, value in rows.items() if key.startswith(naming)})
 
 
+async def take_oids(transaction: Transaction, rows: Versions) -> None:
+    """Raise the oid counter to that among some rows, so that no later table gets the number of rows that land."""
+    if (counter := rows.get(codec.OID_COUNTER)) is not None:
+        _, ours = await transaction.claim(codec.OID_COUNTER)
+        transaction.put(codec.OID_COUNTER, max(counter, ours or counter, key=codec.decode_int))
+
+
 async def unreadable_tables(catalog: CatalogStore, rows: Versions) -> tuple[list[Table], Places]:
     """The tables that have an index which no query reads yet, after some changed rows; and the indexes that one does.
 
@@ -142,9 +149,7 @@ async def write_definitions(
     for dropped in await run_preemptible(translation.lost):
         # An oid of this cluster may be one of the first cluster's too, so a timestamp names the marker.
         writes[codec.dropped_key(-await coordinator.oracle.next())] = codec.encode(dropped)
-    if (counter := rows.get(codec.OID_COUNTER)) is not None:
-        _, ours = await transaction.claim(codec.OID_COUNTER)
-        writes[codec.OID_COUNTER] = max(counter, ours or counter, key=codec.decode_int)
+    await take_oids(transaction, rows)
     await put_locked(transaction, writes)
     if translation.ahead:
         await coordinator.oracle.next()  # another controller may have written them later than this one has heard

@@ -63,6 +63,8 @@ class Follower:
         self._failures = Failures()
         self._orders: _Orders | None = None
         """What the operator wanted when those attempts failed."""
+        self._position = b""
+        """How far a landing was then."""
         self._lost_place = ""
         """Why the promotion goes on without the place; empty: it does not."""
         self._damaged: dict[str, Damage] = {}
@@ -113,14 +115,16 @@ class Follower:
             return False
         if _orders(record) != self._orders:
             self._orders, self._failures, self._lost_place = _orders(record), Failures(), ""
-        began_ns = self._instance.clock.monotonic_ns()
+            self._damaged = {}  # the operator may have mended a backup
+        if record.position != self._position:
+            self._position, self._failures = record.position, Failures()
         try:
             has_more = await self._follow(record)
         except DatabaseError as error:
-            await self._fail(record, error, began_ns)
+            await self._fail(record, error)
         except Exception as error:
             log.exception("the follower has failed")
-            await self._fail(record, StorageError(f"internal error: {error!r}", "XX000"), began_ns)
+            await self._fail(record, StorageError(f"internal error: {error!r}", "XX000"))
         else:
             self._failures, self._lost_place = Failures(), ""
             return has_more
@@ -143,7 +147,7 @@ class Follower:
             if not is_damaged(backup, error, await archive.place.names(backup.id)):
                 raise
             log.warning("backup %s is left out: %s", error.folder, error.message)
-            self._damaged[error.folder] = Damage(error.message, self._instance.clock.monotonic_ns(), record.promoting)
+            self._damaged[error.folder] = Damage(error.message, self._instance.clock.monotonic_ns())
             return True
 
     async def _go_on(self, archive: Archive, survey: Survey, record: Record) -> bool:
@@ -155,15 +159,16 @@ class Follower:
         if step is not None:
             await self._take(archive, survey, record, step)
             return True
-        if self._forget_damage(record):
+        if not record.promoting and self._forget_damage():
             return True
         hindrance = _hindrance(survey, line, record, self._damaged)
         if not record.promoting:
             await self._note_error(record, hindrance)
         elif is_at_its_goal(line, record):
-            later = (one for one in line if one.until > record.applied and one.folder not in self._damaged)
-            changes = [Changes(archive, backup, record.applied, backup.until) for backup in later]
-            await self._promote(record, await further_positions(self._instance.catalog, changes), hindrance)
+            later = [Changes(archive, one, record.applied, one.until) for one in line if one.until > record.applied]
+            await self._promote(
+                record, await further_positions(self._instance.catalog, later, self._damaged), hindrance
+            )
         else:
             await self._give_up(record, hindrance or "there is no backup of that moment")
         return False
@@ -189,10 +194,10 @@ class Follower:
         elif had_passwords and not record.applied:
             log.warning("the roles and passwords of the first cluster have replaced those of the standby")
 
-    def _forget_damage(self, record: Record) -> bool:
+    def _forget_damage(self) -> bool:
         """Let the backups be read again for which that is due, and return whether there are any."""
         now_ns = self._instance.clock.monotonic_ns()
-        due = [folder for folder, damage in self._damaged.items() if damage.is_due(now_ns, promoting=record.promoting)]
+        due = [folder for folder, damage in self._damaged.items() if damage.is_due(now_ns)]
         for folder in due:
             del self._damaged[folder]
         return bool(due)
@@ -207,9 +212,9 @@ class Follower:
             self._is_doubted = False
         return self._opened[1]
 
-    async def _fail(self, record: Record, error: DatabaseError, began_ns: int) -> None:
+    async def _fail(self, record: Record, error: DatabaseError) -> None:
         """Tell of an error. If it lasts, a promotion goes on without the place, or is given up."""
-        lasts = self._failures.add(error, began_ns, self._instance.clock.monotonic_ns())
+        lasts = self._failures.add(error, self._instance.clock.monotonic_ns())
         self._is_doubted |= is_of_the_place(error)
         if record.promoting and lasts and is_of_the_place(error) and is_at_its_goal([], record):
             self._lost_place = error.message

@@ -51,7 +51,7 @@ class Record(msgspec.Struct, frozen=True):
     cluster: str = ""
     """The id of the cluster whose backups it follows."""
     landing: Timestamp = Timestamp(0)
-    """The moment whose rows are landed ahead of the first commit."""
+    """The moment whose rows are landed ahead of a step's commit."""
     position: bytes = b""
     """The key up to which they are there."""
     begun_us: int = 0

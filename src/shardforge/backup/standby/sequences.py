@@ -6,10 +6,11 @@ that of a sequence which was dropped, altered or restarted afterwards.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Collection, Iterable
 from contextlib import aclosing
 
-from shardforge.backup.state import Changes, Rows, Versions
+from shardforge.backup.state import Changes, Rows, UnreadableError, Versions
 from shardforge.encoding.keys import prefix_end
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
@@ -17,17 +18,27 @@ from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import stored_rows
 
+log = logging.getLogger("shardforge.standby")
 
-async def further_positions(catalog: CatalogStore, later: Iterable[Changes]) -> Versions:
-    """The rows that take this cluster's sequences beyond all that some backups know. The backups are in order."""
+
+async def further_positions(catalog: CatalogStore, later: Iterable[Changes], damaged: Collection[str]) -> Versions:
+    """The rows that take this cluster's sequences beyond all that some backups know. The backups are in order.
+
+    Of those with a `damaged` folder, all counts that can still be read.
+    """
     await catalog.catch_up()
     [rows] = await stored_rows(catalog.coordinator, codec.SEQUENCE_PREFIX)
     furthest = await run_preemptible(_Furthest, catalog, dict(rows))
     for changes in later:
         for start, take in ((codec.CATALOG_PREFIX, furthest.name), (codec.SEQUENCE_PREFIX, furthest.move)):
-            async with aclosing(changes.written((start, prefix_end(start)))) as parts:
-                async for part in parts:
-                    await run_preemptible(take, part)
+            try:
+                async with aclosing(changes.written((start, prefix_end(start)))) as parts:
+                    async for part in parts:
+                        await run_preemptible(take, part)
+            except UnreadableError as error:
+                if error.folder not in damaged:
+                    raise
+                log.warning("sequences may repeat numbers of backup %s: %s", error.folder, error.message)
     return furthest.moved
 
 

@@ -16,8 +16,8 @@ PASSING_SECONDS: Final = 30.0
 PAUSE_SECONDS_MAX: Final = 8
 DAMAGE_SECONDS: Final = 60.0
 """A standby that has no other step reads a damaged backup again after this long. An operator may have mended it."""
-_PASSING_FAILURES: Final = 3
-"""Two failures may lie far apart only because the step is long."""
+_PATIENCE: Final = {"file": (4, 2 * SILENCE_SECONDS), "passing": (3, PASSING_SECONDS)}
+"""For how many attempts and seconds these failures may pass. Two may lie far apart only because the step is long."""
 _OF_ONE_FILE: Final = ("XX001", "42501")
 _UNFITTING: Final = "08P01"
 
@@ -33,6 +33,12 @@ def is_passing(error: DatabaseError) -> bool:
     return is_lost or error.sqlstate == NO_WORKER
 
 
+def _kind_of(error: DatabaseError) -> str:
+    if is_of_the_place(error):
+        return "file" if isinstance(error, UnreadableError) else "place"
+    return "passing" if is_passing(error) else "own"
+
+
 class Failures:
     """The attempts that have failed in a row."""
 
@@ -40,12 +46,12 @@ class Failures:
         self._since_ns: dict[str, int] = {}
         self._counts: dict[str, int] = {}
 
-    def add(self, error: DatabaseError, began_ns: int, now_ns: int) -> bool:
+    def add(self, error: DatabaseError, now_ns: int) -> bool:
         """Count the failure of an attempt, and return whether failures of its kind have lasted too long to pass."""
-        kind = "place" if is_of_the_place(error) else "passing" if is_passing(error) else "own"
-        since_ns = self._since_ns.setdefault(kind, began_ns if kind == "place" else now_ns)
+        kind = _kind_of(error)
+        since_ns = self._since_ns.setdefault(kind, now_ns)
         self._counts[kind] = count = self._counts.get(kind, 0) + 1
-        least, seconds = (_PASSING_FAILURES, PASSING_SECONDS) if kind == "passing" else (2, SILENCE_SECONDS)
+        least, seconds = _PATIENCE.get(kind, (2, SILENCE_SECONDS))
         return count >= least and now_ns - since_ns >= seconds * 1e9
 
     @property
@@ -59,11 +65,10 @@ class Damage(NamedTuple):
 
     reason: str
     found_ns: int
-    while_promoting: bool
 
-    def is_due(self, now_ns: int, *, promoting: bool) -> bool:
-        """Whether the backup is read again. A promotion does so once, before it goes on without the backup."""
-        return not self.while_promoting if promoting else now_ns - self.found_ns >= DAMAGE_SECONDS * 1e9
+    def is_due(self, now_ns: int) -> bool:
+        """Whether the backup is read again."""
+        return now_ns - self.found_ns >= DAMAGE_SECONDS * 1e9
 
 
 def is_damaged(backup: Backup, error: UnreadableError, names: Mapping[str, int]) -> bool:

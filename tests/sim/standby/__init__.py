@@ -1,0 +1,1 @@
+"""A standby, and the switch between two clusters."""
