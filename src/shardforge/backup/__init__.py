@@ -3,6 +3,7 @@
     place     a folder or an object store, and all reading and writing of it
     threads   the threads that wait for a place
     archive   the chain of backups in a place, and their files
+    listing   what a process remembers of the folders of a place
     blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
     ownership the cluster that may write to a place
     creation  makes one backup
@@ -12,6 +13,7 @@
     state     combines several backups into the state at one moment
     cutting   cuts the blocks of such a state into pages
     recovery  restores such a state into a cluster
+    checking  reads a stored backup back
     upkeep    verification and retention
     transfer  rows that are longer than a message
     gauge     progress, for progress bars

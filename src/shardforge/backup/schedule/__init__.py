@@ -2,6 +2,7 @@
 
     rules    when to back up, to try again, to prune, and to give up old versions
     series   the loop that follows these rules, wherever it runs
+    chores   what the loop does beside its backups, and how it rests after a failure
     record   what one controller leaves for the next, and what status and metrics make of it
     job      the controller's series, by the keys `backup.*` of the configuration
 
