@@ -22,6 +22,7 @@ class Outlook:
         self._is_known = not (before["read_only"] or now["read_only"])
         self._shards: list[Mapping[str, Any]] = now["shards"]
         self._nodes: dict[int, Mapping[str, Any]] = {node["id"]: node for node in now["nodes"]}
+        self._cuts: list[tuple[int, int]] = [(link["source"], link["target"]) for link in now["cut_links"]]
         self._applied: dict[int, int] = {shard["id"]: shard["applied"] for shard in before["shards"]}
         self._staying = {n for n, node in self._nodes.items() if node["state"] == ACTIVE and not node["observer"]}
         self._machines = {self._nodes[node]["machine"] for node in self._staying}
@@ -52,19 +53,29 @@ class Outlook:
 
     def why_needed(self, machine: NodeId, stopping: Collection[NodeId]) -> str:
         """Why the machine should not stop now. The machines in `stopping` may go at any moment."""
-        if doubt := self._doubt(machine):
+        if (doubt := self._doubt(machine)) and not self._is_done_without(machine):
             return doubt
         own = self._processes(machine)
         if all(own.isdisjoint(_voters(shard)) for shard in self._shards):
             return ""
+        # Trouble that this machine has too is no reason to keep it. If all disks are full, one has to go first.
+        shared = {trouble for node in own for trouble in self._troubles(node)}
         for shard in self._shards:
-            for voter in sorted(_voters(shard) - own):
+            others = _voters(shard) - own
+            for source, target in self._cuts:
+                if source in others and target in others:
+                    return f"the link from node {source} to node {target} is cut"
+            for voter in sorted(others):
                 if fault := self._fault(shard, voter):
                     return fault
+                if troubles := self._troubles(voter) - shared:
+                    return f"node {voter} {min(troubles)}"
                 if self._nodes[voter]["machine"] in stopping:
                     return f"node {voter} is about to stop"
             if self._lacks_voters(shard):
                 return f"shard {shard['id']} has fewer than {self._wanted} voters yet"
+            if _loses_majority(shard, own):
+                return f"shard {shard['id']} has no majority without this node"
         return ""
 
     def _doubt(self, machine: NodeId) -> str:
@@ -74,11 +85,26 @@ class Outlook:
         unheard = machine in self._nodes and not self._answers(machine)
         return f"the controller has not heard from node {machine} yet" if unheard else ""
 
+    def _is_done_without(self, machine: NodeId) -> bool:
+        """Whether the machine is excluded, and leaders that the controller hears tell the voters of all shards."""
+        excluded = self._is_known and machine in self._nodes and bool(self._nodes[machine]["excluded"])
+        return excluded and all(shard["leader"] and self._answers(shard["leader"]) for shard in self._shards)
+
     def _processes(self, machine: NodeId) -> set[int]:
         return {number for number, node in self._nodes.items() if node["machine"] == machine}
 
     def _answers(self, node: int) -> bool:
         return node in self._nodes and bool(self._nodes[node]["alive"])
+
+    def _troubles(self, node: int) -> set[str]:
+        """What ails a node although it answers and its replicas keep up."""
+        found = self._nodes[node]
+        signs = {
+            "is excluded because of a cut link": found["excluded"],
+            "is sick": found["sick"],
+            "has a full disk": found["disk"] == "full",
+        }
+        return {words for words, holds in signs.items() if holds}
 
     def _lacks_voters(self, shard: Mapping[str, Any]) -> bool:
         return len(self._staying.intersection(shard["voters"])) < self._wanted
@@ -95,6 +121,12 @@ class Outlook:
         if voter != shard["leader"] and acknowledged < self._applied.get(shard["id"], shard["applied"]):
             return f"shard {shard['id']}, node {voter}: it has not caught up"
         return ""
+
+
+def _loses_majority(shard: Mapping[str, Any], own: set[int]) -> bool:
+    """Whether the other voters are too few. A shard with a single voter has never outlasted that one's restart."""
+    halves = [set(half) for half in (shard["voters"], shard["voters_outgoing"]) if half]
+    return len(_voters(shard)) > 1 and any(2 * len(half - own) <= len(half) for half in halves)
 
 
 def _voters(shard: Mapping[str, Any]) -> set[int]:

@@ -51,7 +51,7 @@ from shardforge.node.public import cluster_of
 from shardforge.node.reloading import Reloader
 from shardforge.node.replication_metrics import replication_metrics
 from shardforge.node.reports import AddressBook
-from shardforge.node.safety import MAY_STOP, Safety
+from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
 from shardforge.ports import Network
 from shardforge.rpc.calls import Method
@@ -356,7 +356,7 @@ class Node:
         )
         tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)
         for_operators: list[Method[Any, Any]] = [VERIFY, LOCKS, LEAVE, DECOMMISSION, SPLIT, MERGE, MOVE, SCATTER]
-        for method in (*for_operators, MAY_STOP, *standby.METHODS):
+        for method in (*for_operators, MAY_STOP, CHECK_STOP, *standby.METHODS):
             tcp.open_to_operators(method.name)
         if local.directory is not None:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)

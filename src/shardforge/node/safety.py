@@ -8,6 +8,7 @@ at least one of two hears of the other. No controller has to remember anything.
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
@@ -17,6 +18,7 @@ from shardforge.cluster.safety import Outlook
 from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
+from shardforge.node.admin import STATUS
 from shardforge.node.agent import NodeAgent
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
@@ -25,7 +27,11 @@ from shardforge.versions import ClusterVersion
 
 MAY_STOP: Final = Method("stop.may", NOTHING, str, 30.0, ClusterVersion.V0_5)
 """An operator's question, which nodes do not send. The answer is the reason against it, or ""."""
+CHECK_STOP: Final = Method("stop.check", NOTHING, str, 30.0, ClusterVersion.V0_5)
+"""The same question, whose answer gives no leave."""
 IS_STOPPING: Final = Method("stop.intended", NOTHING, bool, 1.0, ClusterVersion.V0_5)
+IS_OTHER_STOPPING: Final = Method("stop.intended.by", NodeId, bool, 3.0, ClusterVersion.V0_5)
+"""An excluded node asks a machine through a node that serves."""
 CATCH_UP_SECONDS: Final = 0.5
 """The time between the two looks at the cluster."""
 LOOK_AGAIN_SECONDS: Final = 1.0
@@ -60,7 +66,9 @@ class Safety:
         self._askers = 0
         self._permitted_until = -math.inf
         peering.calls.answer(MAY_STOP, self._on_may_stop)
+        peering.calls.answer(CHECK_STOP, self._on_check_stop)
         peering.calls.answer(IS_STOPPING, self._on_is_stopping)
+        peering.calls.answer(IS_OTHER_STOPPING, self._may_be_stopping)
 
     def why_not_caught_up(self, incarnation: int) -> str:
         """What the last look has found. It begins another look if that is needed.
@@ -77,7 +85,7 @@ class Safety:
 
     async def _look(self, incarnation: int, machines: int) -> None:
         before = await self._first_look()
-        now = await self._status()
+        now = await self._document()
         if incarnation == self._incarnation and not (before["read_only"] or now["read_only"]):
             self._lack = Outlook(before, now).why_not_caught_up(self._machine)
             self._caught_up_among = 0 if self._lack else machines
@@ -85,7 +93,7 @@ class Safety:
             await self._clock.sleep(LOOK_AGAIN_SECONDS)
 
     async def _first_look(self) -> Mapping[str, Any]:
-        before = await self._status()
+        before = await self._document()
         await self._clock.sleep(CATCH_UP_SECONDS)
         return before
 
@@ -94,30 +102,61 @@ class Safety:
         before = await self._first_look()
         self._askers += 1
         try:
-            stopping = await self._stopping_machines()
-            # In this order: a machine that has stopped and started again says no, and is then seen to be behind.
-            reason = Outlook(before, await self._status()).why_needed(self._machine, stopping)
+            reason = await self._why_needed_since(before)
             if not reason:
                 self._permitted_until = self._now() + PERMIT_SECONDS
             return reason
         finally:
             self._askers -= 1
 
+    async def check(self) -> str:
+        """Say what `why_needed` would say, and hold no other machine back."""
+        return await self._why_needed_since(await self._first_look())
+
+    async def _why_needed_since(self, before: Mapping[str, Any]) -> str:
+        stopping = await self._stopping_machines()
+        # In this order: a machine that has stopped and started again says no, and is then seen to be behind.
+        return Outlook(before, await self._document()).why_needed(self._machine, stopping)
+
+    def _go_between(self) -> NodeId | None:
+        """If this node is excluded, a node that it reaches and that serves. Such a node reaches all that serve."""
+        watch = self._peering.link_watch
+        if self._machine not in watch.verdict.excluded:
+            return None
+        apart = {end for link in watch.links.faults() if self._machine in link for end in link}
+        return min(watch.links.running.difference(apart, watch.verdict.excluded), default=None)
+
+    async def _document(self) -> Mapping[str, Any]:
+        """The status, also if the link to the controller is cut."""
+        if (go_between := self._go_between()) is None:
+            return await self._status()
+        try:
+            found: dict[str, Any] = json.loads(await self._peering.calls.to(go_between, STATUS, b""))
+        except DatabaseError:
+            return await self._status()
+        return found
+
     async def _stopping_machines(self) -> list[NodeId]:
         if not self._peering.gate.allows(IS_STOPPING.since):
             return []
         others = sorted({member.first for member in self._peering.book.members} - {self._machine})
-        answers = await asyncio.gather(*map(self._may_be_stopping, others))
+        go_between = self._go_between()
+        answers = await asyncio.gather(*(self._may_be_stopping(machine, go_between) for machine in others))
         return [machine for machine, answer in zip(others, answers, strict=True) if answer]
 
-    async def _may_be_stopping(self, machine: NodeId) -> bool:
+    async def _may_be_stopping(self, machine: NodeId, through: NodeId | None = None) -> bool:
         try:
+            if through is not None:
+                return await self._peering.calls.to(through, IS_OTHER_STOPPING, machine)
             return await self._peering.calls.to(machine, IS_STOPPING, None)
         except DatabaseError:
             return True
 
     async def _on_may_stop(self, _nothing: None) -> str:
         return await self.why_needed()
+
+    async def _on_check_stop(self, _nothing: None) -> str:
+        return await self.check()
 
     async def _on_is_stopping(self, _nothing: None) -> bool:
         return bool(self._askers) or self._now() < self._permitted_until or self._is_stopping()

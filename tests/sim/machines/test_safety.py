@@ -46,8 +46,8 @@ async def two_ask_at_once(cluster: Cluster) -> None:
 
 async def one_asks_after_the_other(cluster: Cluster) -> None:
     answers = await all_caught_up(cluster)
-    assert await answers[2].why_needed() == ""
-    assert await answers[3].why_needed() == "node 2 is about to stop", "two may stop"
+    assert await asyncio.gather(answers[3].check(), answers[2].why_needed()) == ["", ""]
+    assert await answers[3].check() == await answers[3].why_needed() == "node 2 is about to stop", "two may stop"
     await asyncio.sleep(PERMIT_SECONDS)
     assert await answers[3].why_needed() == ""
 
@@ -74,7 +74,23 @@ async def a_node_comes_back_behind(cluster: Cluster) -> None:
     await client.run("INSERT INTO t SELECT generate_series(101, 200)")
 
 
-@pytest.mark.parametrize("scene", [two_ask_at_once, one_asks_after_the_other, a_node_comes_back_behind])
+async def a_link_is_cut(cluster: Cluster) -> None:
+    answers = await all_caught_up(cluster)
+    assert await answers[1].why_needed() == ""
+    cluster.world.cut.update([(1, 3), (3, 1)])
+    await until(lambda: not cluster[3].serves)
+    await asyncio.sleep(5)
+    assert await answers[3].why_needed() == "node 1 is about to stop"
+    await asyncio.sleep(PERMIT_SECONDS)
+    assert "is cut" in await answers[2].why_needed()
+    assert "3" in await answers[1].why_needed()
+    assert await answers[3].why_needed() == ""
+
+
+SCENES = [two_ask_at_once, one_asks_after_the_other, a_node_comes_back_behind, a_link_is_cut]
+
+
+@pytest.mark.parametrize("scene", SCENES)
 def test_no_second_machine_is_given_up(scene) -> None:
     run_scene(scene)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from shardforge.cluster.members import DRAINING, Member
 from shardforge.cluster.safety import Outlook
 from shardforge.cluster.status import NodeStatus, ShardStatus, document
@@ -75,3 +77,35 @@ def test_nothing_is_promised_without_a_controller_that_has_heard_the_machine():
     for outlook in (steady(members, controller=None), steady(members, down={4})):
         assert outlook.why_not_caught_up(4)
         assert outlook.why_needed(4, ())
+
+
+@pytest.mark.parametrize(("voters", "outgoing"), [((1, 2), []), ((1, 2, 3), [1, 2]), ((1, 2, 3), [1])])
+def test_a_voter_stays_if_the_others_are_no_majority(voters, outgoing):
+    found = status(machines(*voters), voters)
+    found["shards"][0]["voters_outgoing"] = outgoing
+    assert Outlook(found, found).why_needed(1, ()) == "shard 1 has no majority without this node"
+
+
+@pytest.mark.parametrize("trouble", [{"excluded": True}, {"sick": "disk"}, {"disk": "full"}])
+def test_a_machine_in_trouble_may_stop_and_holds_back_those_without_it(trouble):
+    found = status(machines(1, 2, 3))
+    found["nodes"][2] |= trouble
+    outlook = Outlook(found, found)
+    assert outlook.why_needed(2, ()).startswith("node 3 ")
+    assert (outlook.why_needed(3, ()), outlook.why_not_caught_up(2)) == ("", "")
+    found["nodes"][1] |= trouble
+    assert Outlook(found, found).why_needed(2, ()) == ""
+
+
+def test_a_cut_link_holds_back_the_machine_that_joins_its_ends():
+    found = status(machines(1, 2, 3)) | {"cut_links": [{"source": 2, "target": 3, "state": "probation"}]}
+    outlook = Outlook(found, found)
+    assert outlook.why_needed(1, ()) == "the link from node 2 to node 3 is cut"
+    assert (outlook.why_needed(3, ()), outlook.why_not_caught_up(1)) == ("", "")
+
+
+def test_an_excluded_machine_may_stop_unheard_once_others_lead_its_shards():
+    for leader, may in ((1, True), (3, False), (None, False)):
+        found = status(machines(1, 2, 3), down={3}, leader=leader)
+        found["nodes"][2]["excluded"] = True
+        assert (Outlook(found, found).why_needed(3, ()) == "") == may
