@@ -86,7 +86,7 @@ upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release a
 	$(RUNS)/bin/python -m pytest -q tests/e2e/operations/test_rolling_upgrade.py
 
 KUBERNETES_PROGRAMS ?= build/kubernetes/bin
-kubernetes-test: $(READY) $(RUNS)/.ready  ## the Helm chart on a real control plane, under writers; needs Linux, and says how to get etcd, Kubernetes and Helm; about 6 minutes
+kubernetes-test: $(READY) $(RUNS)/.ready  ## the Helm chart on a real control plane, under writers; needs Linux, and says how to get etcd, Kubernetes and Helm; about 13 minutes
 	rm -rf build/kubernetes-test
 	PATH="$(abspath $(KUBERNETES_PROGRAMS)):$$PATH" $(RUNS)/bin/python -u -m tests.e2e.kubernetes build/kubernetes-test
 

@@ -23,6 +23,8 @@ CERTIFICATE_FILES: Final = {
 """The files in the folder `security.certs`, by the keys that they stand for."""
 SECRET_FILES: Final = {"tls_certificate": "tls.crt", "tls_key": "tls.key"}
 """The names in a Secret of Kubernetes, as cert-manager fills it."""
+_OPTIONAL: Final = "OPTIONAL_"
+"""A release that lacks the key ignores a variable with this prefix. The Helm chart cannot know its image's release."""
 _NEVER_SHOWN: Final = ("password", "destination", "key_file")
 """A wrong value of these keys may be a secret."""
 
@@ -44,8 +46,9 @@ def load(
     if file is not None:
         given += [(str(file), *key, value) for key, value in _read_file(file).items()]
     for variable, value in sorted((environment or {}).items()):
-        if variable.startswith("SHARDFORGE_"):
-            section, _, name = variable.removeprefix("SHARDFORGE_").lower().partition("_")
+        plain = variable.removeprefix(_OPTIONAL)  # the optional form sorts first, so the plain one wins
+        section, _, name = plain.removeprefix("SHARDFORGE_").lower().partition("_")
+        if plain.startswith("SHARDFORGE_") and (plain == variable or _is_key(section, name)):
             given.append((f"environment variable {variable}", section, name, value))
     given += [("command line", *key, value) for key, value in (flags or {}).items()]
     config = Config()
@@ -54,6 +57,11 @@ def load(
     named = {name for _, section, name, _ in given if section == "security"}
     implied = {name: value for name, value in _implied(config.security).items() if name not in named}
     return checked_together(replace(config, security=replace(config.security, **implied)))
+
+
+def _is_key(section: str, name: str) -> bool:
+    config = Config()
+    return section in {f.name for f in fields(config)} and name in {f.name for f in fields(getattr(config, section))}
 
 
 def _implied(security: SecurityConfig) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from shardforge import __version__
 from tests.e2e.commands import command
+from tests.e2e.kubernetes.container import GIVEN_UP
 from tests.e2e.kubernetes.control_plane import Object, control_plane, isolate, require_programs
 from tests.e2e.kubernetes.kubelet import kubelet
 from tests.e2e.kubernetes.release import CHART, NAME, PacedWriter, Release, writing
@@ -28,6 +29,9 @@ SSL_REQUEST = (8).to_bytes(4) + (80877103).to_bytes(4)
 STAND_SECONDS_MAX = 5.0
 DOWN_SECONDS = 20.0
 """How long a pod stays down during the update. A pod without the hook would have stopped well before."""
+HUNG_SECONDS_MAX = 180.0
+PROMPT_SECONDS_MAX = 45.0
+"""For a pod that waits for nothing. This is less than any of the hook's own limits."""
 VALUES: Object = {
     "certsSecret": "tls",
     "zones": {"locality": True},
@@ -49,8 +53,26 @@ def update(release: Release) -> None:
     while time.monotonic() < end:
         assert all(other.runs and other.starts == 1 for other in others), "the update has taken a second node down"
         time.sleep(0.1)
-    print(f"  pods that Kubernetes has deleted meanwhile: {sum(other.deleted.is_set() for other in others)}")
+    assert any(other.deleted.is_set() for other in others), "no pod was deleted, so no hook has held one back"
     first.broken = False
+
+
+def hang(release: Release) -> None:
+    """A node hangs, and its liveness probe has it started again."""
+    container = release.kubelet.pods[f"{NAME}-1"].container
+    starts = container.starts
+    container.freeze()
+    release.wait("the node is started again", lambda: container.starts > starts, HUNG_SECONDS_MAX)
+    assert GIVEN_UP in container.complaints
+    container.complaints.clear()
+
+
+def hang_deleted(release: Release) -> None:
+    """A node hangs, and its pod is deleted, so that no probe looks after it."""
+    old = release.kubelet.pods[f"{NAME}-2"]
+    old.container.freeze()
+    release.delete(f"{NAME}-2")
+    release.wait("the pod ends", lambda: not old.thread.is_alive(), HUNG_SECONDS_MAX)
 
 
 def empty(release: Release) -> None:
@@ -59,7 +81,7 @@ def empty(release: Release) -> None:
     before = {node["id"] for node in release.status()["nodes"]}
     old = release.kubelet.pods[emptied]
     release.plane.ask("DELETE", f"{release.kubelet.path}/persistentvolumeclaims/data-{emptied}")
-    release.plane.ask("DELETE", f"{release.kubelet.path}/pods/{emptied}")
+    release.delete(emptied)
     release.wait("the pod is made again", lambda: release.kubelet.pods.get(emptied, old) is not old)
     release.wait("the budget lets another pod go", lambda: release.evict(evicted))
     status = release.status()
@@ -113,11 +135,13 @@ def backup(release: Release) -> None:
     assert command(*words).returncode != 0, "the backups are not encrypted"
 
 
-STEPS: list[Callable[[Release], None]] = [update, empty, grow, shrink, regrow, renew, backup]
+STEPS: list[Callable[[Release], None]] = [update, hang, hang_deleted, empty, grow, shrink, regrow, renew, backup]
 
 
 def upgrade(release: Release) -> None:
-    """The chart and the image of the last release are upgraded, and the values stay."""
+    """The chart of the last release is upgraded, and then its image, whose name tells no release."""
+    release.apply()
+    release.settle()
     release.apply(image=f"shardforge:{__version__}")
 
 
@@ -133,8 +157,30 @@ def have_written(writers: list[PacedWriter], moment: float) -> bool:
     return all(writer.last > moment for writer in writers)
 
 
-def live(release: Release, steps: list[Callable[[Release], None]]) -> None:
-    """Take the steps under writers, and uninstall the release."""
+def let_go(release: Release) -> None:
+    """The operator ends the wait of a pod in a cluster without a majority, and then scales the release to zero."""
+    release.apply(replicas=3)
+    release.settle()
+    *down, last = (release.kubelet.pods[f"{NAME}-{number}"] for number in range(3))
+    for pod in down:
+        pod.container.broken = True
+        pod.container.kill()
+    release.delete(f"{NAME}-2")
+    last.thread.join(DOWN_SECONDS / 2)
+    assert last.container.runs, "the pod has not waited"
+    annotations = {"shardforge/stop-now": last.manifest["metadata"]["uid"]}
+    release.plane.ask("PATCH", release.statefulset, {"metadata": {"annotations": annotations}})
+    release.wait("the pod ends", lambda: not last.thread.is_alive(), PROMPT_SECONDS_MAX)
+    for pod in down:
+        pod.container.broken = False
+    release.settle()
+    release.apply(replicas=0)
+    release.wait("all pods stop", lambda: not release.kubelet.pods, PROMPT_SECONDS_MAX)
+    release.apply(replicas=3)
+
+
+def live(release: Release, steps: list[Callable[[Release], None]], *, outage: bool = False) -> None:
+    """Take the steps under writers, then `let_go` if an `outage` is wanted, and uninstall the release."""
     release.settle()
     print("The chart is installed.")
     pauses = []
@@ -151,16 +197,20 @@ def live(release: Release, steps: list[Callable[[Release], None]]) -> None:
             for writer in writers:
                 writer.longest = 0.0
     print(f"All {sum(len(writer.acknowledged) for writer in writers)} acknowledged commits are there.")
+    if outage:
+        print(let_go.__doc__)
+        let_go(release)
+        release.settle()
     release.helm("uninstall", NAME)
-    release.wait("all pods stop", lambda: not release.kubelet.pods)
+    release.wait("all pods stop", lambda: not release.kubelet.pods, PROMPT_SECONDS_MAX)
     print("The chart is uninstalled.")
     assert not release.kubelet.complaints, release.kubelet.complaints
-    assert max(pauses) < STAND_SECONDS_MAX, f"a writer stood for {max(pauses):.1f} s"
+    assert max(pauses, default=0.0) < STAND_SECONDS_MAX, f"a writer stood for {max(pauses):.1f} s"
 
 
 def main() -> None:
     """Run from the command line."""
-    names = [step.__name__ for step in [*STEPS, upgrade]]
+    names = [step.__name__ for step in [*STEPS, let_go, upgrade]]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("folder", type=Path)
     parser.add_argument("--steps", nargs="+", choices=names, default=names)
@@ -169,15 +219,16 @@ def main() -> None:
     require_programs()
     isolate()
     steps = [step for step in STEPS if step.__name__ in options.steps]
+    outage = let_go.__name__ in options.steps
     folder = options.folder.resolve()
     folder.mkdir(parents=True)
     with control_plane(folder / "control-plane") as plane:
-        if steps:
+        if steps or outage:
             plane.add_namespace("shop", "restricted")
             with kubelet(plane, "shop", folder / "shop") as stand_in:
                 release = Release(plane, stand_in, folder / "shop", cert_manager=True)
                 release.apply(**VALUES, processes=options.processes)
-                live(release, steps)
+                live(release, steps, outage=outage)
         if "upgrade" in options.steps:
             plane.add_namespace("previous", "baseline")  # the pods of that chart are not restricted
             with kubelet(plane, "previous", old := folder / "previous") as stand_in:

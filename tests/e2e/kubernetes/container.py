@@ -22,6 +22,7 @@ from tests.e2e.kubernetes.control_plane import Object
 TICK_SECONDS = 0.1
 RESTART_SECONDS = 2.0
 """The pause before a process that has ended is started again."""
+GIVEN_UP = "a probe has given the process up"
 ENTRY_POINT = [sys.executable, "-m", "shardforge"]
 
 
@@ -34,6 +35,7 @@ class Probe:
         self._port = ports.get(spec["httpGet"]["port"], spec["httpGet"]["port"])
         self._due = time.monotonic() + spec.get("initialDelaySeconds", 0)
         self._successes = self._failures = 0
+        self.grace_seconds: int | None = spec.get("terminationGracePeriodSeconds")
         self.verdict: bool | None = None
         """None until one of the two thresholds is reached."""
 
@@ -93,6 +95,11 @@ class Container:
         if self._process is not None:
             _kill(self._process)
 
+    def freeze(self) -> None:
+        """Make the process and its children hang."""
+        assert self._process is not None
+        os.killpg(self._process.pid, signal.SIGSTOP)
+
     def run(self) -> None:
         """The life of the pod."""
         while not self.deleted.is_set():
@@ -100,9 +107,9 @@ class Container:
                 words = [*self._spec.get("command", ENTRY_POINT), *self._spec.get("args", [])]
                 self._process = process = self._spawn([self._expand(word) for word in words])
                 self.starts += 1
-                self._watch()
+                grace_seconds = self._watch()
                 self.ready = False
-                self._stop(process)
+                self._stop(process, grace_seconds)
                 self.exit_code = process.returncode
             self.deleted.wait(RESTART_SECONDS)
 
@@ -128,8 +135,8 @@ class Container:
                 start_new_session=True,
             )
 
-    def _watch(self) -> None:
-        """Probe until the process ends, a probe gives it up, or the pod is deleted."""
+    def _watch(self) -> int:
+        """Probe until the process ends, a probe gives it up, or the pod is deleted; the grace period then."""
         ports = {port["name"]: port["containerPort"] for port in self._spec.get("ports", [])}
         startup, readiness, liveness = (
             Probe(self._spec[kind], self.address, ports) if kind in self._spec else None
@@ -140,26 +147,27 @@ class Container:
             for probe in filter(None, [startup] if starting else [readiness, liveness]):
                 probe.tick()
                 if probe is not readiness and probe.verdict is False:
-                    self.complaints.append("a probe has given the process up")
-                    return
+                    self.complaints.append(GIVEN_UP)
+                    return probe.grace_seconds or self.grace_seconds
             self.ready = not starting and (readiness is None or readiness.verdict is True)
+        return self.grace_seconds
 
-    def _stop(self, process: subprocess.Popen[bytes]) -> None:
-        """The hook and the process share the grace period."""
-        deadline = time.monotonic() + self.grace_seconds
+    def _stop(self, process: subprocess.Popen[bytes], grace_seconds: int) -> None:
+        """The hook and the process share the grace period. A later and shorter one does not end the hook."""
+        deadline, running = time.monotonic() + grace_seconds, None
         if self.runs and (hook := self._spec.get("lifecycle", {}).get("preStop")):
             running = self._spawn(hook["exec"]["command"])  # Kubernetes expands no variables in a hook
             while running.poll() is None and self.runs and time.monotonic() < deadline:
                 time.sleep(TICK_SECONDS)
             if self.runs and running.poll() != 0:
                 self.complaints.append(f"the preStop hook has ended with {running.poll()}")
-            _kill(running)
         process.terminate()
         try:
             process.wait(max(deadline - time.monotonic(), 2))
         except subprocess.TimeoutExpired:
             self.complaints.append("the grace period has run out")
-        _kill(process)
+        for started in filter(None, (running, process)):  # what the hook has left behind ends with the container
+            _kill(started)
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:

@@ -156,6 +156,7 @@ class Kubelet:
         (container,) = manifest["spec"]["containers"]
         fields = {
             "metadata.name": manifest["metadata"]["name"],
+            "metadata.uid": manifest["metadata"]["uid"],
             f"metadata.labels['{ZONE_LABEL}']": manifest["metadata"]["labels"][ZONE_LABEL],
         }
         checkout = self.checkouts.get(container["image"], ROOT)

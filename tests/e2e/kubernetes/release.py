@@ -58,6 +58,7 @@ class Release:
             "POST", f"{self.kubelet.path}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": claim}
         )
         self.replicas = 3
+        self.statefulset = f"/apis/apps/v1/namespaces/{kubelet.namespace}/statefulsets/{NAME}"
         self.dsn = (
             f"host={self._service} user=shardforge dbname=shardforge password={self._password} connect_timeout=2"
             f" sslmode=verify-full sslrootcert={self._authority / 'ca.crt'}"
@@ -91,6 +92,10 @@ class Release:
         """Run Helm in the release's namespace."""
         self.plane.helm(*arguments, "--namespace", self.kubelet.namespace)
 
+    def delete(self, pod: str) -> None:
+        """Do as `kubectl delete pod --wait=false` does."""
+        self.plane.ask("DELETE", f"{self.kubelet.path}/pods/{pod}")
+
     def evict(self, pod: str) -> bool:
         """Ask as `kubectl drain` does. False if the disruption budget refuses."""
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
@@ -109,9 +114,9 @@ class Release:
         except DatabaseError:
             return {}
 
-    def wait(self, what: str, holds: Callable[[], object]) -> None:
+    def wait(self, what: str, holds: Callable[[], object], seconds: float = STEP_SECONDS_MAX) -> None:
         """Return once something holds."""
-        deadline = time.monotonic() + STEP_SECONDS_MAX
+        deadline = time.monotonic() + seconds
         while not holds():
             assert self.kubelet.failure is None, self.kubelet.failure
             assert time.monotonic() < deadline, f"this does not come about: {what}"
@@ -122,7 +127,7 @@ class Release:
         wanted = self.replicas
 
         def is_rolled_out() -> bool:
-            found = self.plane.ask("GET", f"/apis/apps/v1/namespaces/{self.kubelet.namespace}/statefulsets/{NAME}")
+            found = self.plane.ask("GET", self.statefulset)
             status, pods = found["status"], self.plane.items(f"{self.kubelet.path}/pods")
             counts = {len(pods), status.get("updatedReplicas"), status.get("readyReplicas")}
             seen = status.get("observedGeneration") == found["metadata"]["generation"]

@@ -49,6 +49,8 @@ def test_a_machine_renews_its_certificates_leaves_and_comes_back_with_its_volume
             said = node.folder / "stderr"
             until(lambda said=said, count=processes: said.read_text().count("certificates have changed") == count)
         assert ssl.get_server_certificate(("127.0.0.1", http)) == renewed
+        assert fetch(http, "/readyz?safe")[0] == 200
+        assert (prepare_stop(second, "--check"), prepare_stop(second, "--check", "--leave")) == (0, 2)
         assert prepare_stop(second) == 0
         shutil.copytree(second.data / "cluster", tmp_path / "identity")
 

@@ -110,3 +110,9 @@ def test_a_locality_is_tags_without_spaces() -> None:
 def test_addresses() -> None:
     assert split_address("[::1]:5432") == ("::1", 5432)
     assert split_address("localhost:1") == ("localhost", 1)
+
+
+def test_an_optional_variable_yields_to_the_plain_one_and_may_name_an_unknown_key():
+    optional = {f"OPTIONAL_SHARDFORGE_{name}": "6" for name in ("SQL_MAX_CONNECTIONS", "SQL_LATER", "LATER_KEY")}
+    assert load(environment=optional).sql.max_connections == 6
+    assert load(environment=optional | {"SHARDFORGE_SQL_MAX_CONNECTIONS": "7"}).sql.max_connections == 7

@@ -41,29 +41,28 @@ An upgrade keeps them, because more processes have less memory each. A StatefulS
 {{ (.Values.serviceAccount).name | default (printf "%s-nodes" .Release.Name) }}
 {{- end }}
 
-{{/* Not empty if the image's tag names a release before 0.5.0. Its nodes have no /safez, hook or cluster.rejoin. */}}
-{{- define "shardforge.olderImage" -}}
-{{ regexFind ":v?0\\.[1-4]\\.[0-9]+[^/]*$" .Values.image }}
-{{- end }}
-
 {{- define "shardforge.stopWait" -}}
 {{ .Values.stopWaitSeconds | default 86400 | int }}
 {{- end }}
 
-{{/* The hook, the time in which the node is unready, its drain, and a minute for the rest. */}}
-{{- define "shardforge.gracePeriod" -}}
+{{/* What a node gets after SIGTERM: the time in which it is unready, its drain, and a minute for the rest. */}}
+{{- define "shardforge.stopTime" -}}
 {{- $env := .Values.env | default dict -}}
-{{- $hook := include "shardforge.olderImage" . | empty | ternary (include "shardforge.stopWait" .) 0 -}}
-{{- $needed := addf $hook ($env.SHARDFORGE_CLUSTER_UNREADY_SEC | default 3) ($env.SHARDFORGE_CLUSTER_DRAIN_SEC | default 0) 60 -}}
-{{ .Values.terminationGracePeriodSeconds | default (ceil $needed) | int }}
+{{ addf ($env.SHARDFORGE_CLUSTER_UNREADY_SEC | default 3) ($env.SHARDFORGE_CLUSTER_DRAIN_SEC | default 0) 60 | ceil | int }}
+{{- end }}
+
+{{- define "shardforge.gracePeriod" -}}
+{{ .Values.terminationGracePeriodSeconds | default (add (include "shardforge.stopWait" .) (include "shardforge.stopTime" .)) | int }}
 {{- end }}
 
 {{/* The node's settings. They are variables and not flags, so that the hook and `kubectl exec` have them too. */}}
 {{- define "shardforge.variables" -}}
-{{- $all := dict -}}
-{{- if not (include "shardforge.olderImage" .) -}}
-{{- $_ := set $all "SHARDFORGE_CLUSTER_REJOIN" true -}}
-{{- $_ := set $all "SHARDFORGE_MONITORING_LOG_MAX_SIZE" "64MB" -}}
+{{- /* The image may be of 0.4.0, whatever its name. Its nodes refuse a plain variable whose key they lack. */ -}}
+{{- $all := dict "OPTIONAL_SHARDFORGE_CLUSTER_REJOIN" true "OPTIONAL_SHARDFORGE_MONITORING_LOG_MAX_SIZE" "64MB" -}}
+{{- /* Backups are not optional: nobody should believe in backups that are not made. */ -}}
+{{- $backup := pick (.Values.backup | default dict) "destination" "every" "keep" "keySecret" | values | compact -}}
+{{- if and $backup (regexFind ":v?0\\.[1-4]\\.[0-9]+[^/]*$" .Values.image) -}}
+{{- fail "The values under `backup` need an image of release 0.5.0 or later." -}}
 {{- end -}}
 {{- range $key, $value := pick (.Values.backup | default dict) "destination" "every" "keep" -}}
 {{- if $value }}{{ $_ := set $all (printf "SHARDFORGE_BACKUP_%s" (upper $key)) $value }}{{ end -}}

@@ -1,4 +1,3 @@
-{{- $older := include "shardforge.olderImage" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -25,7 +24,9 @@ spec:
       enableServiceLinks: false
       serviceAccountName: {{ include "shardforge.account" . | quote }}
       # The hook reads the StatefulSet.
-      automountServiceAccountToken: {{ not $older }}
+      automountServiceAccountToken: true
+      # The hook may have to kill a node that hangs. Nothing in a container can kill the process with the id 1.
+      shareProcessNamespace: true
       terminationGracePeriodSeconds: {{ include "shardforge.gracePeriod" . }}
       {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
       {{- if $value }}
@@ -76,6 +77,9 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: POD_UID
+              valueFrom:
+                fieldRef: {fieldPath: metadata.uid}
             {{- if (.Values.zones).locality }}
             - name: POD_ZONE
               valueFrom:
@@ -90,9 +94,12 @@ spec:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
             failureThreshold: 1800
+            # The kubelet runs the hook after a failed probe too, and would give it the pod's long grace period.
+            terminationGracePeriodSeconds: 30
           # A pod is ready once its replicas vote and have caught up. Only then may the budget let another one go.
+          # The path means /safez, and a node of 0.4.0 takes it for /readyz.
           readinessProbe:
-            httpGet: {path: {{ if $older }}/readyz{{ else }}/safez{{ end }}, port: http}
+            httpGet: {path: "/readyz?safe", port: http}
             periodSeconds: 1
             failureThreshold: 2
           livenessProbe:
@@ -100,7 +107,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          {{- if not $older }}
+            terminationGracePeriodSeconds: 30
           lifecycle:
             preStop:
               exec:
@@ -111,7 +118,7 @@ spec:
                   - {{ .Release.Namespace | quote }}
                   - {{ .Release.Name | quote }}
                   - {{ include "shardforge.stopWait" . | quote }}
-          {{- end }}
+                  - {{ include "shardforge.stopTime" . | quote }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             {{- with .Values.securityContext }}

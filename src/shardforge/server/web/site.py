@@ -140,7 +140,11 @@ class Site:
         """That the event loop answers is all: a restart would not help a node that is cut off."""
         return web.Response(text="live\n")
 
-    async def _ready(self, _: web.Request) -> web.Response:
+    async def _ready(self, request: web.Request) -> web.Response:
+        """With `?safe` this is `/safez`, under a path that nodes before 0.5.0 answer too."""
+        return await self._safe(request) if "safe" in request.query else self._readiness()
+
+    def _readiness(self) -> web.Response:
         self._probed_at = asyncio.get_running_loop().time()
         if self._sessions.ready:
             return web.Response(text="ready\n")
@@ -148,9 +152,9 @@ class Site:
         known = self._sessions.refusal() or self._sessions.sickness()
         return web.Response(status=503, text=f"not ready: {known or f'this node {why}'}\n")
 
-    async def _safe(self, request: web.Request) -> web.Response:
+    async def _safe(self, _: web.Request) -> web.Response:
         """Ready, and the cluster can count on this node's replicas."""
-        response = await self._ready(request)
+        response = self._readiness()
         if self._sessions.ready and (lack := self._why_not_caught_up()):
             return web.Response(status=503, text=f"not ready: {lack}\n")
         return response
