@@ -18,7 +18,7 @@ from pathlib import Path
 
 from shardforge import __version__
 from tests.e2e.commands import command
-from tests.e2e.kubernetes.container import GIVEN_UP
+from tests.e2e.kubernetes.container import GIVEN_UP, Container
 from tests.e2e.kubernetes.control_plane import Object, control_plane, isolate, require_programs
 from tests.e2e.kubernetes.kubelet import kubelet
 from tests.e2e.kubernetes.release import CHART, NAME, PacedWriter, Release, writing
@@ -57,11 +57,20 @@ def update(release: Release) -> None:
     first.broken = False
 
 
+def freeze(release: Release, container: Container) -> None:
+    """Make a node hang. The first pod must commit meanwhile."""
+    starts, began = container.starts, time.monotonic()
+    container.freeze()
+    release.commit_at(f"{NAME}-0")
+    print(f"  another node has committed after {time.monotonic() - began:.1f} s")
+    assert (container.runs, container.starts) == (True, starts), "the others have waited for the node that hangs"
+
+
 def hang(release: Release) -> None:
     """A node hangs, and its liveness probe has it started again."""
     container = release.kubelet.pods[f"{NAME}-1"].container
     starts = container.starts
-    container.freeze()
+    freeze(release, container)
     release.wait("the node is started again", lambda: container.starts > starts, HUNG_SECONDS_MAX)
     assert GIVEN_UP in container.complaints
     container.complaints.clear()
@@ -70,7 +79,7 @@ def hang(release: Release) -> None:
 def hang_deleted(release: Release) -> None:
     """A node hangs, and its pod is deleted, so that no probe looks after it."""
     old = release.kubelet.pods[f"{NAME}-2"]
-    old.container.freeze()
+    freeze(release, old.container)
     release.delete(f"{NAME}-2")
     release.wait("the pod ends", lambda: not old.thread.is_alive(), HUNG_SECONDS_MAX)
 
@@ -192,8 +201,10 @@ def live(release: Release, steps: list[Callable[[Release], None]], *, outage: bo
             release.settle()
             ended = time.monotonic()
             release.wait("all writers go on", partial(have_written, writers, ended))
-            pauses.append(max(writer.longest for writer in writers))
-            print(f"  it took {ended - began:.0f} s, and a writer stood for at most {pauses[-1]:.1f} s")
+            pause = max(writer.longest for writer in writers)
+            if step not in (hang, hang_deleted):  # a session at a node that hangs stands until that is killed
+                pauses.append(pause)
+            print(f"  it took {ended - began:.0f} s, and a writer stood for at most {pause:.1f} s")
             for writer in writers:
                 writer.longest = 0.0
     print(f"All {sum(len(writer.acknowledged) for writer in writers)} acknowledged commits are there.")

@@ -96,6 +96,12 @@ class Release:
         """Do as `kubectl delete pod --wait=false` does."""
         self.plane.ask("DELETE", f"{self.kubelet.path}/pods/{pod}")
 
+    def commit_at(self, pod: str) -> None:
+        """Commit a row that no writer counts, at one pod."""
+        host = f"{pod}.{NAME}-nodes.{self.kubelet.namespace}.svc"
+        with psycopg.connect(self.dsn, host=host, autocommit=True, connect_timeout=30) as connection:
+            connection.execute("INSERT INTO kept VALUES (-1, %s)", [int(time.monotonic())])
+
     def evict(self, pod: str) -> bool:
         """Ask as `kubectl drain` does. False if the disruption budget refuses."""
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
