@@ -191,7 +191,8 @@ def test_a_foreign_place_is_a_lasting_error_until_it_is_taken_over() -> None:
         with pytest.raises(QueryError, match="another cluster"):
             await node.begin(back_up_now(node.instance))
         assert (s.status["state"], s.status["last_error"]["sqlstate"], s.kept) == ("failing", "55000", [])
-        first = await node.begin(back_up_now(node.instance, take_over=True))
+        await s.archive.write("cluster-000002", Claim(node.instance.cluster_id))
+        first = await node.begin(back_up_now(node.instance))
         assert await node.begin(back_up_now(node.instance)) > first
         assert (s.status["state"], s.status["last_error"], await s.spans()) == ("on", None, 1)
 
@@ -220,7 +221,9 @@ def test_old_moments_are_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
         await s.next_backup()
         await s.next_backup()
         first = s.status["moments"][0]["from"]
-        await s.cluster[1].begin(back_up_now(s.cluster[1].instance, take_over=True))  # a second full one
+        with monkeypatch.context() as due:
+            due.setattr(creation, "FULL_SECONDS", 0)
+            await s.cluster[1].begin(back_up_now(s.cluster[1].instance))  # it begins a second full one
         await asyncio.sleep(7)
         assert s.status["moments"][0]["from"] == first
         await until(lambda: s.status["moments"][0]["from"] > first, 10)

@@ -365,7 +365,7 @@ async def test_a_series_merges_its_backups() -> None:
     try:
         for _ in range(4):
             history.write()
-            await series.now(take_over=False)
+            await series.now()
         await asyncio.wait_for(merged.wait(), 60)
     finally:
         await cancel_all([running])

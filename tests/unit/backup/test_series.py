@@ -192,7 +192,7 @@ async def series_at(place: Counted, history: History) -> AsyncIterator[tuple[Ser
 async def rounds(series: Series, number: int) -> list[Backup]:
     made = []
     for _ in range(number):
-        made.append(await series.now(take_over=False))
+        made.append(await series.now())
         await asyncio.gather(*(chore.task for chore in series._chores if chore.task))
     return made
 

@@ -37,7 +37,7 @@ from shardforge.backup.threads import on_place_thread
 from shardforge.config.live import ClusterRole
 from shardforge.config.sections import BackupConfig
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
-from shardforge.rpc.calls import Method
+from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.retry import Backoff, is_unanswered, retry
 from shardforge.scheduler.waiting import Signal, cancel_all
 from shardforge.sql.session.cluster.system_settings import read_settings
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 TICK_SECONDS: Final = 1.0
-BACK_UP: Final = Method("backup.now", bool, int, 86400.0, ClusterVersion.V0_5)
+BACK_UP: Final = Method("backup.now", NOTHING, int, 86400.0, ClusterVersion.V0_5)
 METRICS: Final = (
     "backup_age_seconds",
     "backup_interval_seconds",
@@ -84,10 +84,10 @@ async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
     return await (await on_place_thread(prepared))()
 
 
-async def back_up_now(instance: Instance, *, take_over: bool = False) -> int:
+async def back_up_now(instance: Instance) -> int:
     """Have the controller back up to `backup.destination`, and return the backup's time in microseconds since 1970.
 
-    The backup has every commit that was answered before the call. With `take_over` the place may be another cluster's.
+    The backup has every commit that was answered before the call.
     Raises: QueryError 55000 without a destination and on a standby, and the error of a backup that fails.
     """
     membership = instance.membership
@@ -95,7 +95,7 @@ async def back_up_now(instance: Instance, *, take_over: bool = False) -> int:
         raise ConsensusError("this node cannot reach a majority at present", hint="Try again in a moment.")
     if not instance.store.coordinator.client.host.gate.allows(BACK_UP.since):
         raise QueryError(f"scheduled backups need cluster version {BACK_UP.since.label}", "55000")
-    ask = partial(membership.calls.to_controller, BACK_UP, take_over)
+    ask = partial(membership.calls.to_controller, BACK_UP, None)
     return await retry(ask, Backoff(0.1, 1.0), instance.clock, when=is_unanswered, seconds=PATIENCE_SECONDS)
 
 
@@ -116,7 +116,7 @@ class ScheduledBackups:
         self._opened_with = ("", "")
         """The destination and the key file of the series."""
         self._changed = Signal()
-        store.membership.calls.answer(BACK_UP, lambda _sender, take_over: self._on_back_up(take_over=take_over))
+        store.membership.calls.answer(BACK_UP, self._on_back_up)
 
     async def run(self) -> None:
         """At the controller: follow the configuration, until cancelled."""
@@ -256,7 +256,7 @@ class ScheduledBackups:
         oracle = self._store.oracle
         return oracle.timeline.time_of(oracle.present)
 
-    async def _on_back_up(self, *, take_over: bool) -> int:
+    async def _on_back_up(self, _sender: int, _: None) -> int:
         if not self._store.controls:
             raise _not_ready()
         if self._obstacle():
@@ -265,7 +265,7 @@ class ScheduledBackups:
             raise QueryError(obstacle, "55000")
         asked = await self._store.oracle.next()
         while (series := self._series) is not None and self._opened_with[0] == self._config.destination:
-            backup = await series.now(take_over=take_over)
+            backup = await series.now()
             if backup.until >= asked:  # else it has finished an interrupted one
                 return backup.time_us
         self._changed.send()

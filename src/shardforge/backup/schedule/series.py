@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from shardforge.backup import creation, merging, upkeep
 from shardforge.backup.archive import HEADER, Archive, Backup, Survey, chain, moments, timeline_of
@@ -29,6 +29,8 @@ ANSWER_SECONDS: Final = 15.0
 
 Spans = tuple[tuple[int, int], ...]
 """The first and last times of what can be restored, in microseconds since 1970."""
+_Wish = asyncio.Future[Backup | DatabaseError]
+"""Somebody waits for a backup."""
 
 
 class Listener(Protocol):
@@ -53,13 +55,6 @@ class Listener(Protocol):
     def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
         """A chore has failed, which stops no backup; None: it works."""
         ...
-
-
-class _Wish(NamedTuple):
-    """Somebody waits for a backup."""
-
-    take_over: bool
-    answer: asyncio.Future[Backup | DatabaseError]
 
 
 class Series:
@@ -124,13 +119,13 @@ class Series:
                 chore.cancel()
             self._changed.send()
 
-    async def now(self, *, take_over: bool) -> Backup:
+    async def now(self) -> Backup:
         """Have `run` make another attempt as soon as it can, and return its backup. Raises the attempt's error."""
-        wish = _Wish(take_over, asyncio.get_running_loop().create_future())
+        wish: _Wish = asyncio.get_running_loop().create_future()
         self._wishes.append(wish)
         self._changed.send()
         try:
-            outcome = await wish.answer
+            outcome = await wish
         finally:
             self._wishes.remove(wish)
         if isinstance(outcome, DatabaseError):
@@ -150,7 +145,7 @@ class Series:
                     continue
                 wishes, since, self._is_due = self._waiting(), self._now(), False
                 try:
-                    archive, backup, survey = await self._watched(take_over=any(wish.take_over for wish in wishes))
+                    archive, backup, survey = await self._watched()
                 except DatabaseError as error:
                     self._failures += 1
                     since, is_lasting = self._now(), isinstance(error, ForeignPlaceError)
@@ -168,13 +163,13 @@ class Series:
             await cancel_all([chore.task for chore in self._chores])
 
     def _waiting(self) -> list[_Wish]:
-        return [wish for wish in self._wishes if not wish.answer.done()]
+        return [wish for wish in self._wishes if not wish.done()]
 
     # ---- one attempt -----------------------------------------------------------------------------
 
-    async def _watched(self, *, take_over: bool) -> tuple[Archive, Backup, Survey]:
+    async def _watched(self) -> tuple[Archive, Backup, Survey]:
         self.is_advancing, pace = True, Pace()
-        attempt = asyncio.create_task(self._attempt(pace, take_over=take_over))
+        attempt = asyncio.create_task(self._attempt(pace))
         watch = asyncio.create_task(self._watch(pace))
         try:
             await asyncio.wait({attempt, watch}, return_when=asyncio.FIRST_COMPLETED)
@@ -185,12 +180,11 @@ class Series:
             self.is_advancing = False
             await cancel_all([attempt, watch])
 
-    async def _attempt(self, pace: Pace, *, take_over: bool) -> tuple[Archive, Backup, Survey]:
+    async def _attempt(self, pace: Pace) -> tuple[Archive, Backup, Survey]:
         archive = await self._opened()
         backup = await creation.create(
             self._cluster,
             archive,
-            take_over=take_over,
             keep_seconds=self._terms.held,
             scheduled=self._scheduled,
             in_series=True,
@@ -308,5 +302,5 @@ def spans_of(backups: Sequence[Backup]) -> Spans:
 
 def _answer(wishes: Sequence[_Wish], outcome: Backup | DatabaseError) -> None:
     for wish in wishes:
-        if not wish.answer.done():
-            wish.answer.set_result(outcome)
+        if not wish.done():
+            wish.set_result(outcome)
