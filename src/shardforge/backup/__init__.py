@@ -7,6 +7,7 @@
     blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
     ownership the cluster that may write to a place
     creation  makes one backup
+    holds     what the cluster keeps for it, and for the next one
     schedule  makes them at intervals, in the controller or in `backup run`
     merging   merges runs of small backups at the place
     levels    decides which backups are merged, and which one a new backup continues

@@ -317,6 +317,10 @@ class Archive:
         await self._look(Scope(backup, backup))
         return self._listing.folders.get(backup)
 
+    def is_long_unlisted(self, now: Timestamp) -> bool:
+        """Whether the whole place is overdue to be listed. At short intervals a chore lists it earlier."""
+        return 0 < self._listed_until <= now - 2 * RELIST_SECONDS * 1_000_000
+
     def _is_stale(self, survey: Survey) -> bool:
         return _newest_in(survey) - self._listed_until >= RELIST_SECONDS * 1_000_000
 

@@ -26,16 +26,15 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from shardforge import __version__
-from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, Survey, chain, id_of, moments
+from shardforge.backup import holds
+from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, Survey, chain, id_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
-    PROTECTION_SECONDS,
     Cluster,
     Held,
     Page,
     beside_protection,
-    full_protection,
     newest_protection,
     scheduled_protection,
 )
@@ -81,6 +80,7 @@ class _Asked(NamedTuple):
     keep_seconds: float
     scheduled: bool
     in_series: bool
+    on_full: Callable[[], None]
 
 
 async def create(
@@ -92,6 +92,7 @@ async def create(
     keep_seconds: float = 0.0,
     scheduled: bool = False,
     in_series: bool = False,
+    on_full: Callable[[], None] = lambda: None,
     progress: Progress = silent,
 ) -> Backup:
     """Make a backup of this moment; of what changed since the last one, if that is known and not `full`.
@@ -100,15 +101,15 @@ async def create(
     `take_over`: the place may be another cluster's. Without it, that raises ForeignPlaceError.
     `scheduled`: this process is the controller, so no earlier controller is at work any more.
     `in_series`: the caller does the long work beside its backups, by `finish_full` and by pruning.
+    `on_full` is called when a full backup begins that is left to `finish_full`.
     """
     name = archive.header.place
     if name in _making:
         raise QueryError("this process is making a backup there", "55006")
     _making.add(name)
     try:
-        return await _make(
-            cluster, archive, _Asked(full or take_over, take_over, keep_seconds, scheduled, in_series), progress
-        )
+        asked = _Asked(full or take_over, take_over, keep_seconds, scheduled, in_series, on_full)
+        return await _make(cluster, archive, asked, progress)
     finally:
         _making.discard(name)
 
@@ -119,37 +120,49 @@ async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Pro
     prefix = scheduled_protection(name) if asked.scheduled else f"{name}+"
     hold = prefix + archive.token()  # its own: an attempt that was given up may still be heard of
     survey = archive.warned(await (archive.survey() if asked.take_over else archive.recent()))
-    held, has_changes = await _hold(cluster, hold, wants_changes=bool(asked.keep_seconds))
+    held, has_changes = await holds.hold_present(cluster, hold, wants_changes=bool(asked.keep_seconds))
     try:
         claim = await admit(archive, survey.usable, held, take_over=asked.take_over)
-        if not _has_all(survey, held):  # another backup may have ended before the hold
+        # Another backup may have ended before the hold, and files may have gone in a long interval.
+        if not _has_all(survey, held) or archive.is_long_unlisted(held.timestamp):
             survey = await archive.survey()
-        if asked.keep_seconds and not asked.full and await _adopt(cluster, archive, survey, held, asked.keep_seconds):
-            held, has_changes = await _hold(cluster, hold, wants_changes=True)
+        if (
+            asked.keep_seconds
+            and not asked.full
+            and await holds.adopt(cluster, archive, survey, held, asked.keep_seconds)
+        ):
+            held, has_changes = await holds.hold_present(cluster, hold, wants_changes=True)
+        await holds.adopt_beside(cluster, archive, survey, held)
         unfinished = await archive.unfinished(survey)
         place = await _unfinished(cluster, archive, held, unfinished, asked, progress)
     except QueryError:
         await patient(lambda: cluster.release(hold))
         raise
+    beside = None
     if place is None:
         usable = (await archive.remembered()).usable
         started, is_full_due = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
-        if is_full_due and not _own_full(unfinished, held.cluster, scheduled=asked.scheduled):
-            await _begin_full(cluster, archive, started, claim)
-            held, has_changes = await _hold(cluster, hold, wants_changes=True)
+        begun = _own_full(unfinished, held.cluster, scheduled=asked.scheduled)
+        if is_full_due and not await _is_full_under_way(cluster, begun, _last_full(survey)):
+            asked.on_full()
+            beside = await _begin_full(cluster, archive, started, claim)
+            held, has_changes = await holds.hold_present(cluster, hold, wants_changes=True)
             started, _ = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
         place = _Place(id_of(started.wanted.until), started, [], b"")
         await archive.write(f"{place.id}/started", started)
     else:
         await patient(lambda: cluster.release(hold))
         await _sign(archive, place, os.getpid(), scheduled=asked.scheduled)
-    place = await _store(cluster, archive, place, progress)
+    with holds.renewed(cluster, beside):
+        place = await _store(cluster, archive, place, progress)
     await check_claim(archive, claim, held.cluster)
     backup = _manifest(place, held.cluster, began)
     if held.cluster:
         await patient(lambda: cluster.keep(newest_protection(name), backup.until, DELETIONS_SECONDS, versions=False))
     await archive.write(f"{place.id}/manifest", backup)
-    await _keep_for_next(cluster, archive, backup, asked.keep_seconds, held.keep_seconds or place.started.keep_seconds)
+    await holds.keep_for_next(
+        cluster, archive, backup, asked.keep_seconds, held.keep_seconds or place.started.keep_seconds
+    )
     await _tidy(cluster, archive, place)
     return backup
 
@@ -160,34 +173,16 @@ def _has_all(survey: Survey, held: Held) -> bool:
     return all(until in ends for until in (held.last, held.full, held.newest) if until)
 
 
-async def _adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, keep_seconds: float) -> bool:
-    """Tell the cluster of a full backup whose attempt ended just after its manifest, and return whether there is one.
-
-    Otherwise it would be made again, and the moments in between would be lost.
-    """
-    last = survey.usable[-1] if survey.usable else None
-    if last is None or not last.full or last.until != held.newest or (last.until == held.full and held.last):
-        return False
-    try:
-        await _keep_for_next(cluster, archive, last, keep_seconds, 0.0)
-    except DatabaseError as error:
-        if error.sqlstate != "55000":  # the changes since then are not kept any more
-            raise
-    return True
-
-
 async def _store(
     cluster: Cluster, archive: Archive, place: _Place, progress: Progress, on_file: Callable[[], None] = lambda: None
 ) -> _Place:
     """Store the files that a backup still lacks."""
-    renewing = asyncio.ensure_future(_renew_protection(cluster, place.started))
     try:
-        place = await _read_all(cluster, archive, place, progress, on_file)
+        with holds.renewed(cluster, place.started):
+            place = await _read_all(cluster, archive, place, progress, on_file)
     except BaseException:  # a node outlives its attempt, and the next one may be asked of another node
         await _sign(archive, place, NOBODY)
         raise
-    finally:
-        renewing.cancel()
     await _check_stored(archive, place)
     return place
 
@@ -216,13 +211,20 @@ async def _tidy(cluster: Cluster, archive: Archive, place: _Place) -> None:
 # ---- a full backup beside the others ---------------------------------------------------------------
 
 
-async def _begin_full(cluster: Cluster, archive: Archive, planned: Started, claim: int) -> None:
+async def _begin_full(cluster: Cluster, archive: Archive, planned: Started, claim: int) -> Started:
     """Give the moment of a planned backup to a full one."""
     name, (_, since, until) = archive.header.place, planned.wanted
     hold = (beside_protection(name) if planned.scheduled else f"{name}+") + archive.token()
-    await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
     started = replace(planned, wanted=Wanted(Timestamp(0), since, until), base="", hold=hold, beside=True, claim=claim)
+    await patient(lambda: cluster.keep(hold, since, holds.held_seconds(started), versions=True))
     await archive.write(f"{id_of(until)}/started", started)
+    return started
+
+
+async def _is_full_under_way(cluster: Cluster, begun: Mapping[str, Started], last_full: str) -> bool:
+    """Whether one of these can still be finished. A place that lets nothing be deleted also keeps the dead ones."""
+    newest = max(begun, default="")
+    return newest > last_full and await holds.still_held(cluster, begun[newest])
 
 
 def _own_full(unfinished: Mapping[str, Started | None], cluster: str, *, scheduled: bool) -> dict[str, Started]:
@@ -251,17 +253,17 @@ async def finish_full(
     """
     began, survey = time.monotonic(), await archive.known()
     last_full = _last_full(survey)
-    for name, started in _own_full(await archive.unfinished(survey), newest.cluster, scheduled=scheduled).items():
+    begun = _own_full(await archive.unfinished(survey), newest.cluster, scheduled=scheduled)
+    for name, started in begun.items():
         folder = await archive.folder(name) if name < newest.id else None
         if folder is None or not folder.names.is_unfinished:
             continue
-        place = (
-            await _resumed(cluster, archive, name, started, folder.names.sizes, progress) if name > last_full else None
-        )
+        is_wanted = name == max(begun) and name > last_full
+        place = await _resumed(cluster, archive, name, started, folder.names.sizes, progress) if is_wanted else None
         if place is None:
             await patient(partial(cluster.release, started.hold))
             await archive.discard_unfinished(name)
-            if name > last_full:
+            if is_wanted:
                 raise StorageError(f"backup {name} cannot be finished any more, and begins anew", "55000")
             continue
         await _sign(archive, place, os.getpid(), scheduled=scheduled)
@@ -271,8 +273,7 @@ async def finish_full(
         await archive.write(f"{name}/manifest", backup)
         await archive.folder(name)
         if _last_full(await archive.remembered()) == name:  # else a command has made a later one meanwhile
-            protection = full_protection(archive.header.place)
-            await patient(partial(cluster.keep, protection, backup.until, DELETIONS_SECONDS, versions=False))
+            await holds.tell_of_full(cluster, archive, backup)
         await _tidy(cluster, archive, place)
         return backup
     return None
@@ -283,25 +284,6 @@ def _last_full(survey: Survey) -> str:
 
 
 # ---- the steps of a backup -------------------------------------------------------------------------
-
-
-async def _keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own: float, left: float) -> None:
-    """Let the cluster keep what the next backup needs: every change for `own` seconds, or for those `left` to another.
-
-    Raises: StorageError 55006 if the backup cannot be restored. The cluster then keeps what it has kept.
-    """
-    name, until = archive.header.place, backup.until
-    backups = (await archive.survey(backup.base or backup.id)).usable
-    if not any(one.stands_for(backup.id) for one in reversed(backups)):
-        message = f"backup {backup.base}, which this one continues, was removed or damaged meanwhile"
-        raise StorageError(message, "55006", hint="Make the backup again.")
-    if backup.full:
-        await patient(lambda: cluster.keep(full_protection(name), until, DELETIONS_SECONDS, versions=False))
-    # `backup run` has had to wait for another's backup, so it gets all the time that was left when that began.
-    # That backup releases nothing: a copy of a place has the same name, and `run` may be writing to the original.
-    since = next(first for first, last in moments(backups) if first <= until <= last) if own else until
-    seconds = own or left
-    await patient(lambda: cluster.keep(name, until, seconds or DELETIONS_SECONDS, versions=bool(seconds), since=since))
 
 
 async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: bool = False) -> None:
@@ -390,7 +372,7 @@ async def _resumed(
         backup.stands_for(started.base) for backup in (await archive.survey(started.base)).usable
     ):
         return None
-    if not await _still_held(cluster, started):
+    if not await holds.still_held(cluster, started):
         return None
     by_number: dict[str, list[str]] = {}
     for file in sorted(file for file in sizes if file.endswith(".sfb")):
@@ -421,14 +403,6 @@ def _stem(backup: str, number: int) -> str:
     return f"{backup}/{number:06}"
 
 
-async def _renew_protection(cluster: Cluster, started: Started) -> None:
-    """Keep the cluster's old versions until cancelled: on a slow line one file outlasts their protection."""
-    while True:
-        await asyncio.sleep(PROTECTION_SECONDS / 10)
-        with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
-            await _still_held(cluster, started)
-
-
 async def _check_stored(archive: Archive, place: _Place) -> None:
     """Raises StorageError 55006 if another process has removed or replaced what this backup needs."""
     await archive.check_header()
@@ -447,31 +421,6 @@ def _runs(process: int) -> bool:
     except PermissionError:
         return True
     return True
-
-
-async def _still_held(cluster: Cluster, started: Started) -> bool:
-    return await _held_from(cluster, started.hold, started.wanted.since)
-
-
-async def _held_from(cluster: Cluster, hold: str, since: Timestamp) -> bool:
-    """Whether all versions from a timestamp on are there; then they are kept."""
-    try:
-        await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
-    except DatabaseError as error:
-        if error.sqlstate != "55000":
-            raise
-        return False
-    return True
-
-
-async def _hold(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:
-    """Protect the present, and every change since `Held.last` if the cluster has them; whether it has."""
-    while True:
-        held = await patient(lambda: cluster.hold(hold))
-        if held.last and (wants_changes or held.keep_seconds) and await _held_from(cluster, hold, held.last):
-            return held, True
-        if not held.keep_seconds:  # else another backup has just ended, and the changes are kept from its moment on
-            return held, False
 
 
 def _planned(

@@ -55,9 +55,11 @@ async def merge(archive: Archive, rest: float = 0.0) -> list[Backup]:
 async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[Backup]:
     made: list[Backup] = []
     while True:
-        survey = await archive.known()
-        begun = (await archive.unfinished(survey)).values()
-        cuts = [started.wanted.since for started in begun if started is not None and started.beside]
+        begun = await archive.unfinished(await archive.known())
+        for name in [name for name, started in begun.items() if started is None]:
+            await archive.folder(name)  # a full backup may have been finished just now
+        survey = await archive.remembered()
+        cuts = [started.wanted.since for started in begun.values() if started is not None and started.beside]
         due = next_merge([backup for backup in survey.usable if backup.after >= after], archive.unmergeable, cuts)
         try:
             await _remove_parts(archive, survey, is_merging=bool(after))

@@ -129,8 +129,8 @@ def _lacks_worker(error: DatabaseError) -> bool:
 
 
 def _name(archive: Archive, state: State, wanted: Selection) -> str:
-    """A name that is the same for the same restore, so that it is found again. Merges do not change it."""
-    what = (archive.header.place, state.at, wanted, [state.backups[0].id])
+    """A name that is the same for the same restore, so that it is found again, whichever backups have its moment."""
+    what = (archive.header.place, state.at, wanted)
     return hashlib.sha256(_encode(what)).hexdigest()[:24]
 
 

@@ -28,7 +28,8 @@ async def verify(archive: Archive, only: str = "", progress: Progress = silent) 
     done = 0
     while True:
         usable, unusable, *_ = await archive.survey()
-        asked = [backup for backup in usable if not only or backup.stands_for(only)]
+        asked = [backup for backup in usable if only in ("", backup.id)]
+        asked = asked or [backup for backup in usable if backup.stands_for(only)]
         wanted = {one.folder: one for backup in asked for one in chain(usable, backup)}
         unread = [backup for folder, backup in sorted(wanted.items()) if folder not in problems]
         total = done + sum(backup.size for backup in unread)

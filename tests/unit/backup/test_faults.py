@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.backup import creation, recovery, upkeep
+from shardforge.backup import creation, holds, recovery, upkeep
 from shardforge.backup.archive import HEADER, Archive, Backup
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
@@ -174,7 +174,7 @@ async def test_old_versions_are_kept_while_a_file_is_on_its_way(site):
             await super().put(name, data)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(creation, "PROTECTION_SECONDS", 1.0)
+        patch.setattr(holds, "PROTECTION_SECONDS", 1.0)
         patch.setattr(site.cluster, "keep", noted)
         assert (await site.back_up(Slow)).full
 

@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import msgspec
 import pytest
 
 from shardforge.backup import creation, levels, merging, upkeep
-from shardforge.backup.archive import HEADER, Backup, moments
+from shardforge.backup.archive import HEADER, Archive, Backup, moments
 from shardforge.backup.cluster import Held, Page
 from shardforge.backup.listing import Listing, Scope
 from shardforge.backup.place import NoPlaceError, StoredPlace
@@ -24,7 +24,7 @@ from shardforge.backup.schedule.series import Series
 from shardforge.backup.standby.record import Record
 from shardforge.backup.standby.steps import next_step
 from shardforge.backup.state import State
-from shardforge.errors import StorageError
+from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.txn.feeds.history import Wanted
@@ -122,6 +122,69 @@ async def test_full_backups_leave_no_hole_in_the_changes(seed: int, monkeypatch:
 async def test_a_merge_across_a_full_backup_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     with mutated(levels._runs, "for cut in cuts", "for cut in ()"), pytest.raises(AssertionError):
         await follow_a_series(0, monkeypatch)
+
+
+class Forgetful(Ticking):
+    """It refuses to keep the versions of a hold that has ended, and notes for how long each is kept."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.ended: set[str] = set()
+        self.seconds: dict[str, float] = {}
+
+    async def keep(self, name: str, timestamp: Timestamp, seconds: float, **options: object) -> None:
+        if name in self.ended:
+            raise QueryError("the versions are gone", "55000")
+        self.seconds[name] = seconds
+        await super().keep(name, timestamp, seconds, **options)
+
+
+async def with_a_full_backup_begun(history: History, archive: Archive, keep_seconds: float = 60) -> tuple[Backup, str]:
+    """Make two backups, and return the second one and the hold of a full one that begins beside it."""
+    await creation.create(history, archive, keep_seconds=keep_seconds, in_series=True)
+    with patch.object(creation, "FULL_SECONDS", 0):
+        newest = await creation.create(history, archive, keep_seconds=keep_seconds, in_series=True)
+    [started] = (await archive.unfinished()).values()
+    return newest, started.hold
+
+
+async def test_a_full_backup_is_protected_until_after_the_next_backup() -> None:
+    _, hold = await with_a_full_backup_begun(history := Forgetful(), opened(Counted()), 3 * 86400)
+    assert history.seconds[hold] == 3 * 86400
+
+
+async def test_a_dead_full_backup_that_cannot_be_deleted_holds_up_no_later_one() -> None:
+    history, archive, begun = Forgetful(), opened(place := Counted()), Mock()
+    place.may_delete = False
+    _, hold = await with_a_full_backup_begun(history, archive)
+    history.ended.add(hold)
+    with patch.object(creation, "FULL_SECONDS", 0):
+        for _ in range(2):
+            newest = await creation.create(history, archive, keep_seconds=60, in_series=True, on_full=begun)
+    assert (begun.call_count, (await creation.finish_full(history, archive, newest)).full) == (1, True)
+
+
+async def test_a_new_full_backup_does_not_give_way_for_the_failures_of_the_last() -> None:
+    history, place = Forgetful(), Counted()
+    async with series_at(place, history) as (series, _):
+        await rounds(series, 1)
+        with patch.object(creation, "FULL_SECONDS", 0):
+            with patch.object(creation, "finish_full", side_effect=StorageError("away")):
+                await rounds(series, 1)
+            assert series.full_stuck_seconds is not None
+            history.ended.update(started.hold for started in (await opened(place).unfinished()).values())
+            await series.now()
+            assert series.full_stuck_seconds is None
+
+
+async def test_the_cluster_hears_of_a_full_backup_whose_attempt_ended_at_its_manifest() -> None:
+    history, archive = Ticking(), opened(Counted())
+    newest, _ = await with_a_full_backup_begun(history, archive)
+    with patch.object(history, "keep", side_effect=[None, CrashError]), pytest.raises(CrashError):
+        await creation.finish_full(history, archive, newest)
+    await creation.create(history, archive, keep_seconds=60, in_series=True)
+    [_, full] = [backup for backup in await archive.backups() if backup.full]
+    assert (await history.hold("place")).full == full.until
 
 
 async def test_a_late_file_of_an_earlier_attempt_costs_no_row(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,6 +285,14 @@ async def test_no_backup_continues_one_that_has_lost_a_file() -> None:
         await rounds(series, 1)
     assert "XX001" in told(listener, chores.CHAIN)
     assert await rows_in(await State.find(opened(place), None)) == history.rows_at(history.now)
+
+
+async def test_a_backup_after_a_long_interval_continues_no_chain_that_has_lost_its_first_file() -> None:
+    history, archive = Ticking(), opened(place := Counted())
+    first, *_ = [await creation.create(history, archive, keep_seconds=60, in_series=True) for _ in range(3)]
+    await place.delete([f"{first.id}/000001.sfb"])
+    history.now += 86400_000_000
+    assert (await creation.create(history, archive, keep_seconds=60, in_series=True)).full
 
 
 async def test_a_merge_that_cannot_be_read_back_replaces_nothing_and_rests() -> None:

@@ -49,6 +49,10 @@ class Chore:
         if self.task is not None:
             self.task.cancel()
 
+    def start_over(self) -> None:
+        """Note that there is new work, which the failures of the old one must not hold back."""
+        self.failing_since, self._due_at = None, -inf
+
     def works(self) -> None:
         """Note that the work has ended well, or is getting on."""
         self._failures, self.failing_since = 0, None

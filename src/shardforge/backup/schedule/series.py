@@ -188,6 +188,7 @@ class Series:
             keep_seconds=self._terms.held,
             scheduled=self._scheduled,
             in_series=True,
+            on_full=self._full.start_over,
             progress=pace.tell,
         )
         return archive, backup, await archive.remembered()

@@ -1,0 +1,116 @@
+"""The old versions and deleted keys that a cluster keeps for the backups at a place.
+
+An attempt holds what it reads. A finished backup leaves the protections that the next one needs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from shardforge.backup.archive import Archive, Backup, Started, Survey, moments
+from shardforge.backup.cluster import (
+    DELETIONS_SECONDS,
+    PROTECTION_SECONDS,
+    Cluster,
+    Held,
+    full_protection,
+)
+from shardforge.backup.patience import patient
+from shardforge.errors import DatabaseError, StorageError
+from shardforge.ids import Timestamp
+
+
+async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:
+    """Protect the present, and every change since `Held.last` if the cluster has them; whether it has."""
+    while True:
+        held = await patient(lambda: cluster.hold(hold))
+        if held.last and (wants_changes or held.keep_seconds) and await _held_from(cluster, hold, held.last):
+            return held, True
+        if not held.keep_seconds:  # else another backup has just ended, and the changes are kept from its moment on
+            return held, False
+
+
+async def _held_from(cluster: Cluster, hold: str, since: Timestamp, seconds: float = PROTECTION_SECONDS) -> bool:
+    """Whether all versions from a timestamp on are there; then they are kept."""
+    try:
+        await patient(lambda: cluster.keep(hold, since, seconds, versions=True))
+    except DatabaseError as error:
+        if error.sqlstate != "55000":
+            raise
+        return False
+    return True
+
+
+async def still_held(cluster: Cluster, started: Started) -> bool:
+    return await _held_from(cluster, started.hold, started.wanted.since, held_seconds(started))
+
+
+def held_seconds(started: Started) -> float:
+    """A full backup beside the others is only taken up again after the next of them."""
+    return max(PROTECTION_SECONDS, started.keep_seconds if started.beside else 0.0)
+
+
+@contextmanager
+def renewed(cluster: Cluster, started: Started | None) -> Iterator[None]:
+    """Keep the old versions of a backup meanwhile: on a slow line one file outlasts their protection."""
+
+    async def renew() -> None:
+        while started is not None:
+            await asyncio.sleep(PROTECTION_SECONDS / 10)
+            with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
+                await still_held(cluster, started)
+
+    renewing = asyncio.ensure_future(renew())
+    try:
+        yield
+    finally:
+        renewing.cancel()
+
+
+async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own: float, left: float) -> None:
+    """Let the cluster keep what the next backup needs: every change for `own` seconds, or for those `left` to another.
+
+    Raises: StorageError 55006 if the backup cannot be restored. The cluster then keeps what it has kept.
+    """
+    name, until = archive.header.place, backup.until
+    backups = (await archive.survey(backup.base or backup.id)).usable
+    if not any(one.stands_for(backup.id) for one in reversed(backups)):
+        message = f"backup {backup.base}, which this one continues, was removed or damaged meanwhile"
+        raise StorageError(message, "55006", hint="Make the backup again.")
+    if backup.full:
+        await tell_of_full(cluster, archive, backup)
+    # `backup run` has had to wait for another's backup, so it gets all the time that was left when that began.
+    # That backup releases nothing: a copy of a place has the same name, and `run` may be writing to the original.
+    since = next(first for first, last in moments(backups) if first <= until <= last) if own else until
+    seconds = own or left
+    await patient(lambda: cluster.keep(name, until, seconds or DELETIONS_SECONDS, versions=bool(seconds), since=since))
+
+
+async def tell_of_full(cluster: Cluster, archive: Archive, full: Backup) -> None:
+    protection = full_protection(archive.header.place)
+    await patient(lambda: cluster.keep(protection, full.until, DELETIONS_SECONDS, versions=False))
+
+
+async def adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, keep_seconds: float) -> bool:
+    """Tell the cluster of a full backup whose attempt ended just after its manifest, and return whether there is one.
+
+    Otherwise it would be made again, and the moments in between would be lost.
+    """
+    last = survey.usable[-1] if survey.usable else None
+    if last is None or not last.full or last.until != held.newest or (last.until == held.full and held.last):
+        return False
+    try:
+        await keep_for_next(cluster, archive, last, keep_seconds, 0.0)
+    except DatabaseError as error:
+        if error.sqlstate != "55000":  # the changes since then are not kept any more
+            raise
+    return True
+
+
+async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held: Held) -> None:
+    """The same for a full backup beside the others. Otherwise the cluster would keep deleted keys for another week."""
+    last = next((backup for backup in reversed(survey.usable) if backup.full), None)
+    if last is not None and last.beside and last.cluster == held.cluster and last.until > held.full > 0:
+        await tell_of_full(cluster, archive, last)
