@@ -131,9 +131,10 @@ class Safety:
         if (go_between := self._go_between()) is None:
             return await self._status()
         try:
-            found: dict[str, Any] = json.loads(await self._peering.calls.to(go_between, STATUS, b""))
+            answer = await self._peering.calls.to(go_between, STATUS, b"")
         except DatabaseError:
             return await self._status()
+        found: dict[str, Any] = json.loads(answer)
         return found
 
     async def _stopping_machines(self) -> list[NodeId]:
