@@ -26,7 +26,7 @@ EXIT_NEEDED: Final = 1
 PAUSE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 30.0
 SILENCE_SECONDS: Final = 60.0
-"""A node that says nothing for so long hangs. It casts no votes, so the cluster loses nothing with it."""
+"""A node that says nothing for so long hangs. It cannot be asked, and only a restart brings its votes back."""
 KNOCK_SECONDS: Final = 5.0
 _KNOCK: Final = struct.pack("!II", 8, 80877104)
 """PostgreSQL's GSSENCRequest. Every node declines it with one byte, and needs neither TLS nor a login for that."""
