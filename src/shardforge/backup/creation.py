@@ -31,6 +31,7 @@ from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, Su
 from shardforge.backup.blocks import FILE_BYTES, FileWriter
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
+    PROTECTION_SECONDS,
     Cluster,
     Held,
     Page,
@@ -216,8 +217,9 @@ async def _begin_full(cluster: Cluster, archive: Archive, planned: Started, clai
     name, (_, since, until) = archive.header.place, planned.wanted
     hold = (beside_protection(name) if planned.scheduled else f"{name}+") + archive.token()
     started = replace(planned, wanted=Wanted(Timestamp(0), since, until), base="", hold=hold, beside=True, claim=claim)
-    await patient(lambda: cluster.keep(hold, since, holds.held_seconds(started), versions=True))
+    await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
     await archive.write(f"{id_of(until)}/started", started)
+    await holds.still_held(cluster, started)  # for longer, now that somebody will find it
     return started
 
 

@@ -44,10 +44,10 @@ async def _held_from(cluster: Cluster, hold: str, since: Timestamp, seconds: flo
 
 
 async def still_held(cluster: Cluster, started: Started) -> bool:
-    return await _held_from(cluster, started.hold, started.wanted.since, held_seconds(started))
+    return await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started))
 
 
-def held_seconds(started: Started) -> float:
+def _held_seconds(started: Started) -> float:
     """A full backup beside the others is only taken up again after the next of them."""
     return max(PROTECTION_SECONDS, started.keep_seconds if started.beside else 0.0)
 

@@ -7,12 +7,14 @@ import sys
 
 import pytest
 
+from shardforge.backup.cluster import beside_protection, full_protection
 from shardforge.backup.place import without_credentials
 from shardforge.backup.schedule import rules
 from shardforge.backup.schedule.record import Record, described
 from shardforge.cluster.status import for_anybody
 from shardforge.config import Config, ConfigError
 from shardforge.config.live import altered
+from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamp
 
 TERMS = rules.Terms(every=10, keep=100, outage=3600)
 
@@ -100,3 +102,10 @@ def test_a_clock_that_is_ahead_prunes_nothing_more() -> None:
 )
 def test_old_versions_give_way_to_time_and_to_disks(kept: int, stuck: int | None, disk: str, gives_way: bool) -> None:
     assert rules.must_give_way(TERMS, kept, stuck, short=disk != "ok", full=disk == "full") == gives_way
+
+
+def test_the_protection_of_a_full_backup_is_left_over_only_once_a_later_one_is_known() -> None:
+    done, running = (beside_protection("place") + token for token in ("done", "running"))
+    moments = {done: 10, full_protection("place"): 11, running: 20}
+    rows = {name: ProtectedTimestamp(at, 0, versions=at != 11) for name, at in moments.items()}
+    assert rules.left_over(rows, "place", 30) == [done]

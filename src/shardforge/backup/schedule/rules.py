@@ -17,7 +17,7 @@ PRUNE_SECONDS: Final = 60.0
 """A place is pruned after a backup, but not more often than this."""
 CHORE_SECONDS_MIN: Final = 10.0
 CHORE_SECONDS_MAX: Final = 600.0
-"""The pauses after a chore has failed. The longest is shorter than the protection of an interrupted full backup."""
+"""The pauses after a chore has failed."""
 STALL_SECONDS: Final = 150.0
 """A backup stalls if it reads no page for so long, beyond the time that its file may take on the slowest line."""
 _SLOWEST_BYTES_A_SECOND: Final = 25_000
@@ -86,10 +86,14 @@ def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str, *, besi
 
 
 def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timestamp) -> list[str]:
-    """The protections of attempts that were given up before the `newest` scheduled backup began."""
-    return [
-        name for name in keeping_versions(rows, place, beside=False) if name != place and rows[name].renewed < newest
-    ]
+    """The protections of attempts that were given up before the `newest` scheduled backup began.
+
+    That of a full backup beside the others is left over once the cluster knows of a later full one.
+    """
+    found = [name for name in keeping_versions(rows, place, beside=False) if rows[name].renewed < newest]
+    if (full := rows.get(full_protection(place))) is not None:
+        found += [name for name in keeping_versions(rows, place, beside=True) if rows[name].timestamp < full.timestamp]
+    return [name for name in found if name != place]
 
 
 def unneeded(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:
