@@ -7,14 +7,13 @@ Both servers hold the same rows of 1.8 kB that compress little. Each job is firs
 of all servers, workers and commands, until they have come to rest. Then both backups are made under TPC-B, unless
 --clients is 0. That backup of ShardForge is restored too, and pgbench's sums must agree there.
 
-With --every, only the cost of `backup run` at that interval is measured: the processor time for each transaction of
-TPC-B, of the node, its workers and the command. It is compared with that before and after, as the pace drifts.
+With --every, only the cost of scheduled backups at that interval is measured: the rate of TPC-B, and the processor time
+of the node and its workers for each transaction. Both are compared with those before and after, as the pace drifts.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import base64
 import random
 import re
@@ -31,14 +30,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
+from psycopg.sql import SQL
 
 from bench.load import consistent, loaded, pgbench, pgbench_command
 from bench.report import Report
 from bench.servers import Running, beside_postgres, postgres_folder, start_shardforge
-from shardforge.backup.archive import Archive
-from shardforge.backup.place import StoredPlace
-from shardforge.client import connect, connect_async
-from shardforge.client.backups import RemoteCluster
+from shardforge.client import connect
 
 ROW_BYTES = 1800
 ROWS_A_WRITE = 500
@@ -226,11 +223,11 @@ def beside_writers(report: Report, postgres: Running, ours: Running, clients: in
 
 
 class Spell(NamedTuple):
-    """Some time of TPC-B, and the processor time that it took."""
+    """Some time of TPC-B, and the processor time that it took of the node and its workers."""
 
+    seconds: int
     transactions: int
     node_seconds: float
-    command_seconds: float = 0.0
 
 
 def spell(node: Running, clients: int, seconds: int) -> Spell:
@@ -238,42 +235,32 @@ def spell(node: Running, clients: int, seconds: int) -> Spell:
     before = node.cpu_seconds()
     told = pgbench(node, "-n", "-c", str(clients), "-j", "1", "-T", str(seconds), "-M", "prepared")
     [count] = PROCESSED.findall(told)
-    return Spell(int(count), node.cpu_seconds() - before)
+    return Spell(seconds, int(count), node.cpu_seconds() - before)
 
 
 def spell_with_backups(node: Running, clients: int, every: int, rounds: int) -> Spell:
-    """A spell beside `backup run`, after its first, full backup. Afterwards the cluster keeps no versions for it."""
-    host = f"127.0.0.1:{node.port}"
-    with tempfile.TemporaryDirectory(prefix="backup-bench-") as name:
-        words = ["-m", "shardforge", "backup", "run", name, "--every", f"{every}s", "--host", host]
-        with subprocess.Popen([sys.executable, "-u", *words], stdout=subprocess.PIPE) as process:
-            try:
-                command = Running("backup run", 0, process, Path(name))
-                _await_backups(process, 1)
-                node_before, command_before = node.cpu_seconds(), command.cpu_seconds()
-                count = spell(node, clients, rounds * every).transactions
-                _await_backups(process, rounds)
-                found = Spell(count, node.cpu_seconds() - node_before, command.cpu_seconds() - command_before)
-            finally:
-                process.terminate()
-        asyncio.run(_release(host, name))
+    """A spell beside the schedule, after its first, full backup. Afterwards the cluster keeps no versions for it."""
+    with (
+        tempfile.TemporaryDirectory(prefix="backup-bench-") as name,
+        psycopg.connect(node.dsn, autocommit=True) as connection,
+        connect(f"127.0.0.1:{node.port}") as client,
+    ):
+        connection.execute(f"ALTER SYSTEM SET backup.every = '{every}s'")
+        connection.execute(SQL("ALTER SYSTEM SET backup.destination = {}").format(name))
+        for _ in range(WAITS_MAX):
+            if client.status()["backups"]["last_backup"]:
+                break
+            time.sleep(REST_SECONDS)
+        found = spell(node, clients, rounds * every)
+        backups = client.status()["backups"]
+        if backups["last_error"] or backups["age_seconds"] > 2 * every:
+            sys.exit(f"the backups have not kept their interval: {backups}")
+        connection.execute("ALTER SYSTEM RESET backup.destination")
     return found
 
 
-def _await_backups(process: subprocess.Popen[bytes], count: int) -> None:
-    assert process.stdout is not None, "it is a pipe"
-    for _ in range(count):
-        if not process.stdout.readline():
-            sys.exit("backup run has failed")
-
-
-async def _release(host: str, folder: str) -> None:
-    async with connect_async(host) as client:
-        await RemoteCluster(client.call).release((await Archive.open(StoredPlace(folder))).header.place)
-
-
 def at_intervals(clients: int, every: int, rounds: int) -> None:
-    """Report what backups at an interval add to the processor time of a transaction."""
+    """Report what backups at an interval cost the writers."""
     node = start_shardforge()
     try:
         loaded(node, 1)
@@ -283,13 +270,11 @@ def at_intervals(clients: int, every: int, rounds: int) -> None:
         after = spell(node, clients, max(1, rounds * every // 2))
     finally:
         node.stop()
-    alone = (before.node_seconds + after.node_seconds) / (before.transactions + after.transactions)
-    with_backups, command = beside.node_seconds / beside.transactions, beside.command_seconds / beside.transactions
+    both = Spell(*map(sum, zip(before, after, strict=True))), beside
     report = Report("backups-at-intervals", ["alone", "with backups"])
-    report.figures("node and workers: CPU us each", [alone * 1e6, with_backups * 1e6])
+    report.figures("writers: tx/s", [one.transactions / one.seconds for one in both])
+    report.figures("node and workers: CPU us each", [one.node_seconds / one.transactions * 1e6 for one in both])
     report.note("transactions in one backup", beside.transactions // rounds)
-    report.note("the command: CPU us for each transaction", round(command * 1e6, 1))
-    report.note("writers keep, if the command shares their core", round(alone / (with_backups + command), 3))
     report.save()
 
 
