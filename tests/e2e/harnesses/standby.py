@@ -33,7 +33,7 @@ from tests.e2e.commands import command
 from tests.e2e.harnesses import bank
 from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess
-from tests.e2e.services import Store, require
+from tests.e2e.services import SECRET_KEY, Store, require
 
 NODES = 3
 TELLERS = 3
@@ -107,6 +107,7 @@ class Soak:
             while time.monotonic() < deadline:
                 parts = self.choice.sample(PARTS, self.choice.choice((1, 1, 2, 3)))
                 self._round(parts, controllers=self.choice.random() < 0.5)
+            self._check_what_operators_see()
             self._take_over()
             self._revive()
             self.standby.verify()
@@ -179,6 +180,17 @@ class Soak:
         said = self.standby.until(lambda status: status["standby"])["standby"]["behind_seconds"]
         self._say(f"calm: reads were at most {behind:.1f} s behind, and the status says {said:.1f} s")
         assert max(behind, said) < BEHIND_SECONDS_MAX, "the standby is too far behind"
+
+    def _check_what_operators_see(self) -> None:
+        """The status names the moments. After all those failures, nothing has shown the store's key."""
+        assert "can be restored" in self._command("cluster", "status", "--host", self.first.nodes[1].advertised)
+        for cluster in (self.first, self.standby):
+            with cluster.connect() as connection:
+                settings = connection.execute("SELECT * FROM pg_settings").fetchall()
+            logs = [*cluster.folder.glob("*/stderr"), *cluster.folder.glob("**/logs/*")]
+            assert len(logs) > NODES, "the logs are elsewhere"
+            shown = repr((settings, cluster.status(), [log.read_bytes() for log in logs if log.is_file()]))
+            assert SECRET_KEY not in shown, f"{cluster.folder.name} shows the store's secret key"
 
     def _take_over(self) -> None:
         """Destroy the first cluster amid its work, and promote the standby."""
