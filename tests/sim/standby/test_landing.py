@@ -38,6 +38,7 @@ def test_rows_of_unfinished_ddl_stay_until_it_ends_or_the_standby_is_promoted(en
 
 
 @pytest.mark.slow
+@pytest.mark.interpreted
 @on_a_pair
 async def test_many_rows_that_no_query_reads_yet_pass_through_no_transaction(pair: Pair) -> None:
     await pair.follow()
