@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -31,10 +32,12 @@ TEXTS: dict[str, Callable[[int], str]] = {
 async def calls(work: Awaitable[object], within: str = "") -> int:
     """How many functions are called for it, in the modules whose names begin so."""
     count = 0
+    jobs = asyncio.all_tasks() - {asyncio.current_task()}  # the node's jobs run by the clock, so more on a busy machine
 
     def called(frame: Any, event: str, _arg: Any) -> None:
         nonlocal count
-        count += event in ("call", "c_call") and frame.f_globals.get("__name__", "").startswith(within)
+        if event in ("call", "c_call") and frame.f_globals.get("__name__", "").startswith(within):
+            count += asyncio.current_task() not in jobs
 
     sys.setprofile(called)
     try:
