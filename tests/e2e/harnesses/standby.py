@@ -185,7 +185,7 @@ class Soak:
         """The status names the moments. After all those failures, nothing has shown the store's key."""
         assert "can be restored" in self._command("cluster", "status", "--host", self.first.nodes[1].advertised)
         for cluster in (self.first, self.standby):
-            with cluster.connect() as connection:
+            with cluster.nodes[1].connect() as connection:
                 settings = connection.execute("SELECT * FROM pg_settings").fetchall()
             logs = [*cluster.folder.glob("*/stderr"), *cluster.folder.glob("**/logs/*")]
             assert len(logs) > NODES, "the logs are elsewhere"
