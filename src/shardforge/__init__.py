@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from shardforge.client import Client
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 
 def connect(

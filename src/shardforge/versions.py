@@ -1,6 +1,6 @@
 """The cluster's version, which says what nodes may send and store (docs/design/upgrades.md). PURE.
 
-    if host.gate.allows(ClusterVersion.V0_5):
+    if host.gate.allows(ClusterVersion.V0_6):
         ...  # the new message, command or stored form
 
 Only who sends or writes asks the gate. Who reads takes both forms, because it may learn of a raise late.
@@ -21,6 +21,7 @@ class ClusterVersion(IntEnum):
 
     V0_4 = 4
     V0_5 = 5
+    V0_6 = 6
 
     @property
     def label(self) -> str:
