@@ -1,14 +1,14 @@
 """VACUUM, ANALYZE, CHECKPOINT and CLUSTER.
 
 Old versions are collected in the background, so VACUUM checks its names and has nothing to do. ANALYZE stores new
-statistics in the session's transaction (`sql.statistics`).
+statistics (`sql.statistics`). Outside a block, each table has a transaction of its own (`commands.concurrently`).
 Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze}.c.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -36,10 +36,30 @@ _WORKERS_MAX: Final = 1024
 _OPTIONS: Final = {"analyze", "skip_locked"} | ignored_options("VACUUM, ANALYZE")
 
 
+class Target(NamedTuple):
+    """A table that a statement analyzes."""
+
+    table: Table
+    columns: Sequence[str]
+    """The columns that get new statistics. If it is empty, all do."""
+    skips_locked: bool
+
+
+def command_tag(node: Node) -> str:
+    """VACUUM or ANALYZE."""
+    return "VACUUM" if node.get("is_vacuumcmd") else "ANALYZE"
+
+
 async def vacuum(ddl: Ddl, node: Node) -> str:
-    """VACUUM and ANALYZE."""
-    is_vacuum = bool(node.get("is_vacuumcmd"))
-    word = "VACUUM" if is_vacuum else "ANALYZE"
+    """VACUUM and ANALYZE in one transaction."""
+    for target in targets(ddl, node):
+        await analyze(ddl, node, target)
+    return command_tag(node)
+
+
+def targets(ddl: Ddl, node: Node) -> list[Target]:
+    """Check a VACUUM or ANALYZE, and return the tables that it analyzes. Nothing is locked yet."""
+    is_vacuum, word = bool(node.get("is_vacuumcmd")), command_tag(node)
     if is_vacuum:
         ddl.forbid_in_block("VACUUM")
     options = [option["DefElem"] for option in node.get("options", [])]
@@ -51,7 +71,7 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
         if node.get("rels") or given - {"only_database_stats", "verbose", "process_main", "process_toast"}:
             others = "a list of tables" if node.get("rels") else "other VACUUM options"
             raise QueryError(f"ONLY_DATABASE_STATS cannot be specified with {others}", "0A000")
-        return word
+        return []
     tables: list[Table] = []
     columns: dict[int, Sequence[str]] = {}
     for item in node.get("rels", []):
@@ -72,12 +92,10 @@ async def vacuum(ddl: Ddl, node: Node) -> str:
             columns[one.id] = names
     if not node.get("rels"):
         tables = list(ddl.catalog.tables())
-    for table in maintainable(ddl, tables, word):
-        if "analyze" in given or not is_vacuum:
-            locked = await _locked(ddl, table, word, skips="skip_locked" in given, named=bool(node.get("rels")))
-            if locked is not None:
-                await _analyze(ddl, locked, columns.get(table.id, ()))
-    return word
+    allowed = list(maintainable(ddl, tables, word))
+    if is_vacuum and "analyze" not in given:
+        return []
+    return [Target(table, columns.get(table.id, ()), "skip_locked" in given) for table in allowed]
 
 
 def _check_options(options: list[Node], given: set[str]) -> None:
@@ -111,8 +129,11 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
     return None
 
 
-async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
-    """Store new statistics of a table. `names`: the columns that get new ones; none stands for all."""
+async def analyze(ddl: Ddl, node: Node, target: Target) -> None:
+    """Lock one of the statement's tables, and store new statistics of it."""
+    locked = await _locked(ddl, target.table, command_tag(node), skips=target.skips_locked, named="rels" in node)
+    if locked is None:
+        return
     transaction, renewer = ddl.transaction, ddl.ctx.renewer
     transaction.begin_statement()
     if renewer is None:
@@ -122,8 +143,8 @@ async def _analyze(ddl: Ddl, locked: Table, names: Sequence[str]) -> None:
     analysis = Analysis(locked, sample)
     add_computed_indexes(ddl, locked, analysis)
     found, old = analysis.statistics, ddl.catalog.statistics_of(locked)
-    if names:
-        named = {column.id: found.columns[column.id] for column in locked.columns if column.name in names}
+    if target.columns:
+        named = {column.id: found.columns[column.id] for column in locked.columns if column.name in target.columns}
         found = replace(found, columns=named if old is None else old.columns | named)
     found = replace(found, analyzed_us=ddl.ctx.statement_us, autoanalyzed_us=0 if old is None else old.autoanalyzed_us)
     await store_statistics(ddl, locked, found)

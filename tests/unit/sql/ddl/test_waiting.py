@@ -139,3 +139,20 @@ async def test_a_partitioned_table_can_be_clustered_and_no_index_is_marked():
     async with sessions() as (session, *_):
         await run(session, "CLUSTER whole USING whole_k")
         assert await run(session, "SELECT count(*) FROM pg_index WHERE indisclustered") == [(0,)]
+
+
+@pytest.mark.parametrize("statement", ["ANALYZE whole", "ANALYZE two, one", "VACUUM ANALYZE whole", "ANALYZE"])
+async def test_analyze_holds_no_table_while_it_waits_for_the_next(statement):
+    async with sessions() as (holder, session, _):
+        await each_of(holder, "BEGIN", "LOCK one IN SHARE MODE")
+        analysis = await waiting(session, statement)
+        await each_of(holder, "DROP TABLE two", "COMMIT")
+        await analysis
+        assert await run(session, COUNTED) == [(1,)]
+
+
+async def test_analyze_commits_nothing_inside_a_block_or_a_routine():
+    async with sessions() as (session, *_):
+        await each_of(session, "BEGIN", "ANALYZE whole", "DELETE FROM whole", "ROLLBACK")
+        await run(session, "DO 'BEGIN DELETE FROM whole; ANALYZE whole; ROLLBACK; END'")
+        assert await run(session, "SELECT count(*) FROM whole") == [(3,)]

@@ -1,16 +1,18 @@
 """DDL that needs several transactions, one after the other, so none may be open before.
 
 These are CREATE INDEX, DROP INDEX and DETACH PARTITION with CONCURRENTLY, and REINDEX CONCURRENTLY or of many tables.
+ANALYZE takes a transaction for each table where it can, so that it holds no table while it waits for the next.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TypeVar
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.ddl import execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.statements import dropped_indexes
 from shardforge.sql.ddl.indexes import concurrently, reindex
@@ -29,6 +31,8 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
     ((name, node),) = statement.items()
     if name == "ReindexStmt":
         return await _reindex(session, node)
+    if name == "VacuumStmt" and _begins(session) and not session.in_script and not session.routines.running:
+        return await _analyze(session, node)
     if name == "IndexStmt" and node.get("concurrent"):
         return await _create_index(session, node)
     if name == "DropStmt" and node.get("concurrent"):
@@ -38,12 +42,21 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
     return None
 
 
-async def _step(session: SessionState, work: Callable[[Ddl], Awaitable[T]]) -> T:
-    """Do some work in a transaction of its own."""
+async def _step(session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, midway: bool = False) -> T:
+    """Do some work in a transaction of its own. With `midway`, a cancel that arrives during its commit is raised."""
     with session.transaction().as_of_now():
         result = await work(Ddl(begin_ddl(session)))
-    await session.runner.commit()
+    await session.runner.commit(midway=midway)
     return result
+
+
+async def _analyze(session: SessionState, node: Node) -> str:
+    if session.instance.catalog.peers.others:
+        await session.instance.catalog.catch_up()
+    targets = maintenance.targets(_permitted(session, "VacuumStmt", node), node)
+    for target in targets:
+        await _step(session, partial(maintenance.analyze, node=node, target=target), midway=target is not targets[-1])
+    return maintenance.command_tag(node)
 
 
 async def _build(session: SessionState, index: IndexId) -> None:
