@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from shardforge.errors import TransactionError, unsupported
 from shardforge.sql.bind.environment import Variables
@@ -39,9 +39,16 @@ from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.settings.roles import SESSION
 from shardforge.sql.session.transaction import read_only
+from shardforge.sql.session.transaction.admission import take_lasting_snapshot
 from shardforge.sql.session.transaction.control import TransactionControl
 
 Run = Callable[[TransactionControl, Node, Prepared, Sequence[Any]], Awaitable[Outcome]]
+
+_WITHOUT_SNAPSHOT: Final = frozenset(
+    {"TransactionStmt", "LockStmt", "VariableSetStmt", "VariableShowStmt", "ConstraintsSetStmt", "FetchStmt"}
+    | {"ListenStmt", "NotifyStmt", "UnlistenStmt", "CheckPointStmt"}
+)
+"""Source: PostgreSQL 15, src/backend/tcop/pquery.c (PlannedStmtRequiresSnapshot)."""
 
 
 def result_columns(
@@ -77,11 +84,32 @@ def run(session: TransactionControl, prepared: Prepared, params: Sequence[Any]) 
     ((name, node),) = prepared.node.items()
     if session.settings.restricted:
         restricted.check_statement(name, node)
+    if session.settings.sees_newest or name in _WITHOUT_SNAPSHOT:
+        return _run(session, name, prepared, params)
+    return _run_with_snapshot(session, name, prepared, params)
+
+
+async def _run_with_snapshot(
+    session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]
+) -> Outcome:
+    """Carry out a statement that takes the transaction's snapshot, if it is the first one.
+
+    A body runs at that snapshot. Other statements lock their tables first, so that no DDL on these is newer than it.
+    """
+    if name in ("DoStmt", "CallStmt"):
+        await take_lasting_snapshot(session)
+    outcome = await _run(session, name, prepared, params)
+    if session.shares_transaction or session.open_transaction is not None:
+        await take_lasting_snapshot(session)
+    return outcome
+
+
+def _run(session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
     if name == "UpdateStmt" and prepared.steps is None:  # no rules hold for it
         return revalidation.run(session, prepared, params)
     function = _TABLE.get(name) or session.instance.features.statements.get(name)
     if function is not None:
-        return function(session, node, prepared, params)
+        return function(session, prepared.node[name], prepared, params)
     return _ddl(session, prepared)
 
 

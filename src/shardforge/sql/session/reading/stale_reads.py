@@ -126,7 +126,7 @@ class StaleReading:
 
         Raises: 57P03 if no closed timestamp is recent enough for the session.
         """
-        if not prepared.locks:
+        if not prepared.locks and (transaction.isolation is Isolation.READ_COMMITTED or self._instance.standby):
             return prepared
         if self._keeps_timestamp(transaction):
             self.schema = self._catalog_at_timestamp

@@ -16,7 +16,6 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.errors import serialization_failure
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -48,16 +47,25 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     if not session.holds(prepared.dependencies, names):
         return None
     session.check_privileges(prepared, names)
-    if transaction is not None and _begins_lasting_snapshot(session, prepared, transaction):
+    if transaction is not None and _lacks_lasting_snapshot(session, transaction):
         transaction.try_snapshot(catalog.changed)
+        if not transaction.snapshot:
+            return None
     return session.statement_context(names)
 
 
-def _begins_lasting_snapshot(session: SessionState, prepared: Prepared, transaction: Transaction) -> bool:
-    """Whether the statement is the first one to read or write in a transaction above READ COMMITTED."""
-    if transaction.isolation is Isolation.READ_COMMITTED or transaction.snapshot or session.stale is not None:
+def _lacks_lasting_snapshot(session: SessionState, transaction: Transaction) -> bool:
+    """Whether a transaction above READ COMMITTED has yet to take its snapshot. Even `SELECT 1` takes that."""
+    if transaction.isolation is Isolation.READ_COMMITTED or transaction.snapshot:
         return False
-    return _needs_snapshot(prepared, transaction)
+    return session.stale is None and not transaction.as_of
+
+
+async def take_lasting_snapshot(session: SessionState) -> None:
+    """Let a statement without a plan take the snapshot of a transaction above READ COMMITTED."""
+    transaction = session.open_transaction or session.transaction()
+    if _lacks_lasting_snapshot(session, transaction):
+        await transaction.read_timestamp()
 
 
 def is_still_admitted(session: SessionState) -> bool:
@@ -79,7 +87,8 @@ async def admit(
     transaction = context.transaction = session.transaction()
     if stale is None:
         transaction.begin_statement()
-    if prepared.locks or prepared.reads or prepared.needs or not session.is_current(prepared):
+    needs_snapshot = _needs_snapshot(session, prepared, transaction)
+    if prepared.locks or needs_snapshot or prepared.needs or not session.is_current(prepared):
         prepared = await made_ready(session, prepared, transaction, params)
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
@@ -98,7 +107,7 @@ async def made_ready(
     prepared = await locked(session, prepared, params)
     if transaction.as_of:
         as_of.check_tables(catalog, prepared, await transaction.past_timestamp())
-    elif not transaction.snapshot and session.stale is None and _needs_snapshot(prepared, transaction):
+    elif not transaction.snapshot and session.stale is None and _needs_snapshot(session, prepared, transaction):
         if params is not None and await _lock_only_row(session, prepared, transaction, params):
             return prepared
         allocations = 1
@@ -130,11 +139,8 @@ async def _lock_only_row(
     return row.value is not None and session.is_current(prepared)
 
 
-def _needs_snapshot(prepared: Prepared, transaction: Transaction) -> bool:
-    """Whether it would allocate one anyway. Above READ COMMITTED a write does so, and so may the body of a function."""
-    if prepared.reads or transaction.isolation is Isolation.READ_COMMITTED:
-        return prepared.reads
-    return bool(prepared.locks) or any(need.kind == "f" and need.oid >= FIRST_USER_OID for need in prepared.needs)
+def _needs_snapshot(session: SessionState, prepared: Prepared, transaction: Transaction) -> bool:
+    return prepared.reads or _lacks_lasting_snapshot(session, transaction)
 
 
 class Replanner:
