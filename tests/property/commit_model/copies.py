@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from tests.property.commit_model.shard import LOST, newest
+from tests.property.commit_model.shard import LOST, Version, newest
 
 
 class Board:
@@ -27,6 +27,12 @@ def read_index(leader, _txn, board):
     yield 0
     leader.own(())
     return board.notes() if board is leader.board else LOST
+
+
+def ingest(leader, txn, key, at):
+    """A call to the leader: a version under a timestamp that others may have. No pending commit names its key."""
+    yield from leader.serving(txn, (key,))
+    yield from leader.log(lambda: leader.shard.write(key, Version(at, txn, True)))
 
 
 class Copy:

@@ -22,6 +22,7 @@ MUTANTS = {
     "followers are read below their read index": ("copies", 1, "a wrong version was read"),
     "the last timestamp counts without a lease": ("copies", 1, "a read in the past"),
     "a question that has left is joined": ("copies", 24, "a read in the past"),
+    "no timestamp follows a load": ("loads", 29, "a load misses its own rows"),
     "dropped commits go on": ("locks", 361, "a lost update"),
     "locked rows not checked": ("locks", 164, "a lost update"),
     "locks without writes not checked": ("locks", 34, "a lost update"),

@@ -39,6 +39,9 @@ THEMES = {
     ),
     "reads": Theme(3 * CHANGES + READS),
     "copies": Theme(CHANGES + COPIES, (*TENURES, World.change_controller), blocks=(4, 8, 12), lone=(0, 4)),
+    "loads": Theme(
+        (*COPIES, ("change", A), ("load", UNIQUE), ("load", CHILD)), (*TENURES, World.change_controller), blocks=(4, 8)
+    ),
     "locks": Theme(2 * CHANGES + LOCKS),
     "late locks": Theme((*CHANGES, ("change", A), ("undo", A)), losses=(0.4,), blocks=(3, 4)),
     "late reads": Theme((*CHANGES, *CHANGES, ("read_stale", A, B), ("read", A, B)), (World.sweep,), (0.4,), (6, 8)),

@@ -1,5 +1,6 @@
 """One transaction, in its client's process. Its writes stay there until COMMIT."""
 
+from tests.property.commit_model.copies import ingest
 from tests.property.commit_model.leader import Leader
 from tests.property.commit_model.process import ADVISORY, Process
 from tests.property.commit_model.shard import (
@@ -31,6 +32,7 @@ class Transaction:
         self.found = {}  # row: its newest version when it was locked
         self.writes = {}  # row: whether it exists afterwards
         self.reads = {}  # row: the first timestamp at which it was read
+        self.loaded = set()  # the rows that it has written outside its commit
         self.committing = False
         self.sent = False  # a call that decides may be under way
         self.at = ABORTED
@@ -203,6 +205,19 @@ class Transaction:
         yield
         if not any(key in txn.writes for txn in self.world.transactions):
             self.writes[key], self.found[key] = True, Version(0, None, False)
+
+    def load(self, key):
+        """A bulk load fills a key that nobody else can name, and the next statement reads it."""
+        if self.level != READ_COMMITTED or any(key in txn.loaded for txn in self.world.transactions):
+            return
+        self.loaded.add(key)
+        yield from self.ask(key, ingest, key, (yield from self.allocate()))
+        if not self.broken("no timestamp follows a load"):
+            yield from self.allocate()
+        reader = self.process.reader
+        version = yield from reader.read(self, key, (yield from reader.snapshot()))
+        if version and version.txn is not self:
+            self.world.wrong = "a load misses its own rows"
 
     def delete(self, key):
         if (yield from self.lock(key, DELETE)):

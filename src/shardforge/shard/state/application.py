@@ -157,7 +157,7 @@ class Application:
         self.stretches: list[Stretch] = []
         """The versions that this entry brings besides `versions`: in files, or from another shard."""
         self.is_bulk = False
-        """Whether `versions` belong to a large commit, whose keys would push the hot ones out of the cache."""
+        """Whether `versions` add no keys to the cache, because they are many, or may not be the newest ones."""
         self.ahead: list[Fragment] = []
         """The fragments that the engine may write ahead."""
         self.assembled: list[tuple[bytes, bytes]] = []
@@ -205,6 +205,7 @@ class Application:
         if command.term != self._named or not self._holds(command.writes):
             return Outcome.REFUSED
         self._put_versions(command.writes, command.timestamp)
+        self.is_bulk = self.is_bulk or command.backdated
         return Outcome.APPLIED
 
     def _commit_each(self, command: CommitEach) -> Outcome:

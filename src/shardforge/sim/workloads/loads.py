@@ -1,7 +1,11 @@
-"""COPY of batches into a table that others change and read: each batch is there whole or not at all."""
+"""COPY of batches into a table that others change and read: each batch is there whole or not at all.
+
+Other batches go into a new table, which the loading transaction reads at once.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from shardforge.errors import QueryError
@@ -12,6 +16,21 @@ from shardforge.sql.session.session import Session
 ROWS: Final = 40
 COMMAND: Final = "COPY loads (batch, place, n) FROM STDIN"
 LOOK: Final = "SELECT batch, count(*), min(changes), max(changes) FROM loads GROUP BY batch"
+
+
+async def _copy_in(session: Session, command: str, lines: Iterable[str]) -> None:
+    session.begin_statement(command)
+    prepared = session.prepare(command)
+    assert prepared is not None, "a statement"
+    copy = (await session.run(prepared)).copy_in
+    assert copy is not None, "a COPY from the client"
+    try:
+        for line in lines:
+            await copy.feed(line.encode())
+        await copy.finish()
+        await session.finish_implicit()
+    finally:
+        await copy.close()
 
 
 class Loads:
@@ -31,7 +50,7 @@ class Loads:
         await session.execute("INSERT INTO loads VALUES (-1, 0, -1) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Copy a batch, change all rows of one, or look at all."""
+        """Copy a batch, change all rows of one, stage one, or look at all."""
         chance = client.random.random()
         if chance < 0.4:
             operation = Operation("write", 0, len(self.copies), client.rank())
@@ -42,6 +61,8 @@ class Loads:
         elif chance < 0.6 and self.copies:
             batch = client.random.randrange(len(self.copies))
             await client.attempt(lambda s: rows_of(s, "UPDATE loads SET changes = changes + 1 WHERE batch = $1", batch))
+        elif chance < 0.7:
+            await client.attempt(lambda session: self._stage(session, f"staged_{client.number}"))
         else:
             began = client.rank()
             found = await client.attempt(lambda session: rows_of(session, LOOK))
@@ -49,25 +70,25 @@ class Loads:
 
     async def _copy(self, session: Session, batch: int, again: int) -> str:
         """Copy a batch. Its last row has the unique key of the batch `again`, which may be there."""
-        session.begin_statement(COMMAND)
-        prepared = session.prepare(COMMAND)
-        assert prepared is not None, "a statement"
-        copy = (await session.run(prepared)).copy_in
-        assert copy is not None, "a COPY from the client"
+        keys = [(batch if place < ROWS - 1 else again) * ROWS + place for place in range(ROWS)]
         try:
-            for place in range(ROWS):
-                n = (batch if place < ROWS - 1 else again) * ROWS + place
-                await copy.feed(f"{batch}\t{place}\t{n}\n".encode())
-            await copy.finish()
-            await session.finish_implicit()
+            await _copy_in(session, COMMAND, (f"{batch}\t{place}\t{n}\n" for place, n in enumerate(keys)))
         except QueryError as error:
             if error.sqlstate != "23505":
                 raise
             await session.fail()
             return "taken"
-        finally:
-            await copy.close()
         return "copied"
+
+    async def _stage(self, session: Session, table: str) -> None:
+        """Load a new table, and count its rows in the same transaction."""
+        await session.execute("BEGIN")
+        await session.execute(f"CREATE TABLE {table} (place int PRIMARY KEY)")
+        await _copy_in(session, f"COPY {table} FROM STDIN", (f"{place}\n" for place in range(ROWS)))
+        [(count,)] = await rows_of(session, f"SELECT count(*) FROM {table}")
+        if count != ROWS:
+            self.wrong.append(f"a load saw {count} of its own rows")
+        await session.execute("ROLLBACK")
 
     def _check(self, found: list[tuple[int, int, int, int]], began: float) -> None:
         """Check the rows of a reader that began at `began` in the order of events; 0: it was told nothing."""

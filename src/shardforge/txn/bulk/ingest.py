@@ -7,6 +7,9 @@ without keys stands for them.
 
     Prewrite in each shard -> timestamp -> files are written -> pieces through the logs -> Ingest -> it goes
 
+Readers and writers of keys pass that commit, so the versions are *backdated*: others have their timestamp, and later
+ones, before they arrive. `moment` has the guards that this needs, so its callers need none.
+
 When a shard changes hands meanwhile its part is refused, and all is done again with another timestamp. What was linked
 already stays: the same rows at two moments.
 """
@@ -87,14 +90,20 @@ class Moment:
             first, behind = (bisect_left(writes, (bound,)) for bound in shard.descriptor.span.bounds)
             if first < behind:
                 pieces = chunks(writes[first:behind])
-                await order(shard, self._txn, *(Commit(self._txn, self.timestamp, 0, piece) for piece in pieces))
+                commits = [Commit(self._txn, self.timestamp, 0, piece, backdated=True) for piece in pieces]
+                await order(shard, self._txn, *commits)
 
 
 @asynccontextmanager
 async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIterator[Moment]:
-    """Allocate a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans."""
+    """Allocate a timestamp. As long as this lasts, nobody who reads versions by their time passes it in these spans.
+
+    Every snapshot that is taken afterwards sees what was written, at any replica. An earlier one must not read it.
+    """
     transaction, router = coordinator.begin(Isolation.READ_COMMITTED), coordinator.router
     transaction.row_locks.abandoned = True  # the statement may be cancelled amid any call
+    floor = coordinator.oracle.last
+    coordinator.snapshots.pin(floor)  # a later deletion must not be collected before the version that it hides has come
     try:
         while True:
             shards = {part[0]: None for start, last in spans for part in router.shards_of(start, last + b"\x00")}
@@ -104,4 +113,7 @@ async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIter
                 break
         yield Moment(coordinator, transaction.id, await coordinator.oracle.next(), shards)
     finally:
+        coordinator.snapshots.unpin(floor)
         await transaction.rollback()
+    # Statements share the last timestamp, and a follower without the versions may be open at that one (rule R10).
+    await coordinator.oracle.next()

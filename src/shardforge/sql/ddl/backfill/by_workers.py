@@ -246,27 +246,20 @@ async def _fill_run(
     table, index = target
     coordinator = ddl.store.coordinator
     questions = Questions(ddl, table, (index.number,))
-    pinned = coordinator.oracle.last  # below the moment's timestamp
-    coordinator.snapshots.pin(pinned)
-    try:
-        entries = IndexSpace(table, index).whole()
-        async with await workers.take() as work, moment(coordinator, entries) as now:
-            copies = await engine_copies(coordinator, table, spans, now.timestamp, work, FETCH_BYTES)
-            await questions.begin(work, copies, table, spans, now.timestamp)
-            found = Progress(0, full=False)
-            while not (found.full or found.done):
-                before, found = found, await questions.gather(work)
-                progress.rows += found.rows - before.rows
-            if found.rows:
-                run: Sorted = await work.call("sort", kind=Sorted)
-                if run.twice is not None:
-                    raise DuplicateKeyError
-                await now.link(
-                    work.blocking, await work.call("write", now.timestamp, now.boundaries, kind=list[MadeFile])
-                )
-            return copies[-1].end if found.done else found.last + b"\x00"
-    finally:
-        coordinator.snapshots.unpin(pinned)
+    entries = IndexSpace(table, index).whole()
+    async with await workers.take() as work, moment(coordinator, entries) as now:
+        copies = await engine_copies(coordinator, table, spans, now.timestamp, work, FETCH_BYTES)
+        await questions.begin(work, copies, table, spans, now.timestamp)
+        found = Progress(0, full=False)
+        while not (found.full or found.done):
+            before, found = found, await questions.gather(work)
+            progress.rows += found.rows - before.rows
+        if found.rows:
+            run: Sorted = await work.call("sort", kind=Sorted)
+            if run.twice is not None:
+                raise DuplicateKeyError
+            await now.link(work.blocking, await work.call("write", now.timestamp, now.boundaries, kind=list[MadeFile]))
+        return copies[-1].end if found.done else found.last + b"\x00"
 
 
 async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
