@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from shardforge.sql.bulk.entries import EntryMaker
 from shardforge.sql.bulk.kept import Kept
-from shardforge.sql.bulk.lines import Lines, Numbers
-from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Portion, Reading
+from shardforge.sql.bulk.lines import Lines
+from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Numbers, Portion, Reading
 from shardforge.sql.bulk.terms import TermMaker, maker_of
 from shardforge.sql.bulk.texts import DoubtError
 from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
@@ -40,28 +40,24 @@ class Encode:
         folder = Path(request.folder)
         self._kept = [Kept(folder, f"{index.number}", plain=request.plain) for index in (table.indexes[0], *plain)]
 
-    def encode(self, data: bytes, final: bool, numbers: Numbers, keep: bool) -> Encoded:
-        """The rows of the next bytes. `final`: these are the last ones; `keep` them for `write`."""
-        try:
-            lines = self._lines.whole(data, final, numbers)
-        except DoubtError:
-            return Encoded([], self._lines.left(b""), self._lines.lines, Reading.OVER)
-        before = self._lines.lines
-        try:
-            return Encoded(self._portions(lines, keep) if lines else [], lines, before, Reading.MADE, keep)
-        except DoubtError:
-            return Encoded([], lines, before, Reading.LEFT)
+    def read(self, data: bytes, final: bool) -> int:
+        """Read the next bytes, and return the number of their rows. `final`: these are the last ones."""
+        return self._lines.read(data, final)
 
-    def forget_numbers(self) -> None:
-        """Rows to come get others."""
-        self._lines.forget_numbers()
+    def encode(self, numbers: Numbers, keep: bool) -> Encoded:
+        """Encode the rows that were read, and `keep` them for `write`."""
+        lines, before = self._lines.block, self._lines.lines
+        try:
+            block, count = self._lines.completed(numbers)
+        except DoubtError:
+            return Encoded([], lines or self._lines.left(), before, Reading.LEFT if lines else Reading.OVER)
+        return Encoded(self._portions(block, count, keep) if count else [], lines, before, Reading.MADE, keep)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
         """All that was kept, as files."""
         return [file for kept in self._kept for file in kept.write(timestamp, boundaries)]
 
-    def _portions(self, lines: bytes, keep: bool) -> list[Portion]:
-        block, count = self._lines.read(lines)
+    def _portions(self, block: Mapping[int, Column], count: int, keep: bool) -> list[Portion]:
         keys, rows = self._rows.keys(block, count)[0], self._writer.rows(block, count)
         if keep:
             self._kept[0].add(keys, rows)

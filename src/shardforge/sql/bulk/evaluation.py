@@ -9,14 +9,13 @@ import pickle
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Any, Final, NoReturn
 
-import msgspec
 import numpy as np
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bulk.distinct import Coded, Places, distinct
 from shardforge.sql.bulk.entries import python_values
 from shardforge.sql.bulk.formulas import Belongs, Holds, Indexed, Row, answer_codec
-from shardforge.sql.bulk.messages import Formula, Progress, Settings
+from shardforge.sql.bulk.messages import Formula, NoSessionError, Progress, Settings
 from shardforge.sql.bulk.stored import portions
 from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.catalog.partitioning import PartitionMap
@@ -27,13 +26,9 @@ from shardforge.storage.rows.rowblocks import Column
 Block = Mapping[int, Column]
 
 
-class _NoSessionError(Exception):
-    """An expression has asked for something that only a session has."""
-
-
 class _Absent:
     def __getattr__(self, name: str) -> NoReturn:
-        raise _NoSessionError
+        raise NoSessionError
 
 
 _ABSENT: Final[Any] = _Absent()
@@ -43,8 +38,7 @@ class _Context:
     """The context of compiled expressions. It has the settings that texts and times depend on, and nothing else."""
 
     def __init__(self, settings: Settings) -> None:
-        known: Any = _Absent()
-        vars(known).update(msgspec.structs.asdict(settings), version=0)
+        known: Any = settings
         self.eval = EvalContext(settings=known, session=_ABSENT, clock=_ABSENT, random=_ABSENT, catalog=_ABSENT)
         self.eval.transaction_us, self.eval.statement_us = settings.transaction_us or 0, settings.statement_us
         self.computed: dict[Any, Any] = {}

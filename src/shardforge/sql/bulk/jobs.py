@@ -17,11 +17,12 @@ from shardforge.sql.bulk import stored
 from shardforge.sql.bulk.conversions import converted
 from shardforge.sql.bulk.distinct import Coded
 from shardforge.sql.bulk.entries import NOTHING_COMPUTED, EntryMaker
-from shardforge.sql.bulk.lines import Lines, Numbers
+from shardforge.sql.bulk.lines import Lines
 from shardforge.sql.bulk.messages import (
     CopyRequest,
     LoadRequest,
     MadeFile,
+    Numbers,
     Progress,
     Seen,
     Sorted,
@@ -113,27 +114,31 @@ class Load(_Job):
         self._writer = BlockWriter(table.layouts)
         self._is_numbered = table.indexes[0].columns[-1].column_id == ROWID_COLUMN  # nobody else has such a key
         self._received = ReceivedLines(Path(request.folder, "received"))
+        self._final = False
 
-    def feed(self, data: bytes, final: bool, numbers: Numbers) -> Progress:
-        """Take the next bytes. `final`: these are the last ones."""
-        lines = b""
+    def read(self, data: bytes, final: bool) -> int:
+        """Read the next bytes, and return the number of their rows. `final`: these are the last ones."""
+        self._final = final
+        return self._lines.read(data, final)
+
+    def gather(self, numbers: Numbers) -> Progress:
+        """Add the rows that were read to the run."""
+        before = self._lines.lines
         try:
-            lines = self._lines.whole(data, final, numbers)
-            if lines:
-                self._take(lines)
+            block, count = self._lines.completed(numbers)
         except DoubtError:
-            return Progress(self._rows, full=False, left=self._lines.left(lines), lines=self._lines.lines)
-        return Progress(self._rows, self._full, done=final)
+            return Progress(self._rows, full=False, left=self._lines.left(), lines=before)
+        if count:
+            self._take(block, count, before)
+        return Progress(self._rows, self._full, done=self._final)
 
-    def _take(self, data: bytes) -> None:
-        lines_before = self._lines.lines
-        block, count = self._lines.read(data)
+    def _take(self, block: Mapping[int, Column], count: int, lines_before: int) -> None:
         rows = self._writer.rows(block, count)
         keys = self._row_keys(block, count)
         self._runs[0].add(keys, rows, no_rows(count) if self._is_numbered else None)
         for at in range(1, len(self._indexes)):
             self._add_entries(at, block, keys)
-        self._received.add(data, self._rows, lines_before)
+        self._received.add(self._lines.block, self._rows, lines_before)
         self._rows += count
 
     def line_of(self, row: int) -> tuple[int, bytes, int]:

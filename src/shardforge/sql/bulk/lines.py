@@ -2,56 +2,62 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from typing import Final
 
-from shardforge.sql.bulk.messages import Sent
-from shardforge.sql.bulk.numbers import NumberLine
+from shardforge.sql.bulk.messages import NoSessionError, Numbers, Sent
+from shardforge.sql.bulk.numbers import number_column
 from shardforge.sql.bulk.texts import DoubtError, TextReader
 from shardforge.sql.bulk.tuples import TupleReader
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
-from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.registry import input_function
 from shardforge.storage.rows.rowblocks import Column, constant, numbered
+from shardforge.storage.rows.rowcodec import RowCodec
 
 _END_MARKER: Final = b"\n\\.\n"
 LINE_BYTES_MAX: Final = 16 << 20
 """A longer line is no line: perhaps they end otherwise."""
 
-Numbers = Mapping[int, Sequence[tuple[int, int, int]]]
-"""By column id, more values for columns that have one of their own in each row: (first, step, count)."""
-
 
 class Lines:
-    """Cuts the bytes into blocks, and reads those."""
+    """Cuts the bytes into blocks, and reads those. Between `read` and `completed` the session allocates numbers."""
 
     def __init__(self, sent: Sent) -> None:
         table = sent.table
         by_id = {column.id: column for column in table.columns}
         given = [by_id[column] for column in sent.columns]
         self._reader = (TupleReader if sent.form.binary else TextReader)(sent.form, given, sent.settings, sent.enums)
-        self._absent = [(column, oid) for column, oid in table.layouts[-1] if column not in sent.columns]
-        self._constants = {
-            column: input_function(by_id[column].type_oid, STORED_TEXT)(text) for column, text in sent.constants.items()
-        }
-        self._numbers: dict[int, NumberLine] = {}
+        layout = table.layouts[-1]
+        constants = zip(layout, RowCodec([layout]).decode(sent.constants), strict=True)
+        self._absent = [(column, oid, value) for (column, oid), value in constants if column not in sent.columns]
         self._not_null = [column.id for column in table.columns if column.not_null and column.id != ROWID_COLUMN]
         self._quote = sent.form.quote.encode() if sent.form.csv else b""
         self._line_end = sent.form.line_end.encode()
         self._header_due = sent.header
         self._rest = b""
         self._ended = False
+        self._given: tuple[dict[int, Column], int] | None = None
+        """The columns that the last block gives, and its number of rows. None: somebody else has to read it."""
+        self.block = b""
+        """The lines of the last block. It is empty if the bytes could not be cut into lines."""
         self.rows = 0
         """Read so far."""
         self.lines = 0
         """The lines of those rows and of the header. Lines that were left to somebody else do not count."""
 
-    def whole(self, data: bytes, final: bool, numbers: Numbers) -> bytes:
+    def read(self, data: bytes, final: bool) -> int:
+        """Read the block that is complete with more bytes, and return how many rows need numbers."""
+        self.block, self._given = b"", None
+        try:
+            self.block = data = self._whole(data, final)
+            is_ended = isinstance(self._reader, TupleReader) or data.endswith(b"\n")
+            self._given = self._reader.read(data if is_ended else data + self._line_end) if data else ({}, 0)
+        except (DoubtError, NoSessionError):
+            return 0
+        return self._given[1]
+
+    def _whole(self, data: bytes, final: bool) -> bytes:
         """The lines that are complete with more bytes. `final`: these are the last ones. Raises: DoubtError."""
-        for column, more in numbers.items():
-            self._numbers.setdefault(column, NumberLine()).add(more)
         data, self._rest = b"" if self._ended else self._rest + data, b""
-        if isinstance(self._reader, TupleReader):  # the session cuts the stream, as it has to count the tuples
+        if isinstance(self._reader, TupleReader):  # the session cuts the stream
             if not self._reader.is_whole(data):
                 raise self._refusal(data)
             return data
@@ -75,30 +81,30 @@ class Lines:
         self._rest = data + self._rest
         return DoubtError()
 
-    def read(self, data: bytes) -> tuple[dict[int, Column], int]:
-        """All columns of the rows of whole lines, and how many rows there are. Raises: DoubtError."""
-        binary = isinstance(self._reader, TupleReader)
-        block, count = self._reader.read(data if binary or data.endswith(b"\n") else data + self._line_end)
-        for column, oid in self._absent:
-            if column in self._numbers:
-                block[column] = self._numbers[column].take(count, oid)
+    def completed(self, numbers: Numbers) -> tuple[dict[int, Column], int]:
+        """All columns of the rows of the last block, and how many rows there are. Raises: DoubtError."""
+        if self._given is None:
+            raise DoubtError
+        (block, count), self._given = self._given, None
+        if not count:
+            return block, count
+        binary, data = isinstance(self._reader, TupleReader), self.block
+        for column, oid, value in self._absent:
+            if column in numbers:
+                block[column] = number_column(numbers[column], count, oid)
             elif column == ROWID_COLUMN:
                 block[column] = numbered(self.rows + 1, count)
             else:
-                block[column] = constant(oid, self._constants.get(column), count)
+                block[column] = constant(oid, value, count)
         if any(block[column].nulls is not None for column in self._not_null):
             raise DoubtError
         self.rows += count
         self.lines += count if binary else data.count(b"\n") + (not data.endswith(b"\n"))
         return block, count
 
-    def forget_numbers(self) -> None:
-        """Rows to come get others."""
-        self._numbers.clear()
-
-    def left(self, data: bytes) -> bytes:
-        """The bytes left to another reader: these lines, and all that came after them."""
-        data += (b"\\.\n" if self._ended else b"") + self._rest
+    def left(self) -> bytes:
+        """The bytes left to another reader: the last block, and all that came after it."""
+        data = self.block + (b"\\.\n" if self._ended else b"") + self._rest
         self._rest = b""
         return data
 

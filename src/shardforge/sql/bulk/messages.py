@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import enum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 import msgspec
 
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
-from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.base import TypeSettings, reported_version
+from shardforge.sql.types.xml import option_of
 
 READS_A_SEEK: Final = 50
 """A worker reads so many keys in their order while it would seek one."""
@@ -17,9 +18,16 @@ FINGERPRINT: Final = "h"
 PAGE_HEAD_BYTES: Final = 8
 """In a file of fetched pages, each page follows its length."""
 
+Numbers: TypeAlias = dict[int, list[tuple[int, int, int]]]
+"""By column id, a block's values of the columns that have a number in each row, as ranges: (first, step, count)."""
+
+
+class NoSessionError(Exception):
+    """Code in a worker has asked for something that only a session has. The session then does that work."""
+
 
 class Settings(msgspec.Struct):
-    """The session's settings that texts depend on: `types.base.TypeSettings`."""
+    """The session's settings that a worker knows. Asking for another one raises NoSessionError, so none is guessed."""
 
     timezone: str
     datestyle: str
@@ -28,7 +36,20 @@ class Settings(msgspec.Struct):
     bytea_output: str
     client_encoding: str
     transaction_us: int | None
-    statement_us: int = 0
+    statement_us: int
+    postgresql_version: int
+    named: dict[str, str]
+    version: int = 0
+    """It would grow with a change, and a worker makes none."""
+
+    def get(self, name: str) -> str:
+        """The value of a setting that is read by its name."""
+        if name not in self.named:
+            raise NoSessionError(name)
+        return self.named[name]
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise (AttributeError if name.startswith("__") else NoSessionError)(name)
 
 
 def settings_of(settings: TypeSettings, transaction_us: int | None, statement_us: int = 0) -> Settings:
@@ -42,6 +63,8 @@ def settings_of(settings: TypeSettings, transaction_us: int | None, statement_us
         settings.client_encoding,
         transaction_us,
         statement_us,
+        reported_version(settings),
+        {"xmloption": option_of(settings, "xmloption")},
     )
 
 
@@ -91,8 +114,8 @@ class Sent(msgspec.Struct, frozen=True):
     """Theirs."""
     columns: tuple[int, ...]
     """The ids of those that are given, in the order of the fields."""
-    constants: dict[int, str]
-    """The constant values of other columns, as text; the rest are NULL, or get the numbers that come with the bytes."""
+    constants: bytes
+    """A stored row with the values of the other columns, except those that get `Numbers`."""
     form: TextFormat
     header: bool
     settings: Settings

@@ -15,36 +15,39 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.encoding.storedtypes import ENUM_OIDS, element_of
-from shardforge.errors import TransactionError, serialization_failure
+from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.scheduler import sliced
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.scheduler.yielding import preemptible
+from shardforge.scheduler.yielding import each, preemptible
 from shardforge.sql.bulk.framing import frames, tuple_at
-from shardforge.sql.bulk.messages import LoadRequest, Progress, Sent, TextFormat, Twice, settings_of
+from shardforge.sql.bulk.messages import LoadRequest, NoSessionError, Progress, Sent, TextFormat, Twice, settings_of
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Enum, Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.copy.binary import HEADER, TRAILER
-from shardforge.sql.copy.defaults import Defaults, Numbers, defaults_of
+from shardforge.sql.copy.defaults import Defaults, defaults_of
 from shardforge.sql.copy.encoded import EncodedRows
 from shardforge.sql.copy.format import CopyFormat
-from shardforge.sql.copy.from_stdin import PIECE_BYTES, CopyIn, Insertion
+from shardforge.sql.copy.from_stdin import PIECE_BYTES, CopyIn, Insertion, value_reader
 from shardforge.sql.copy.lines import LineReader
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.fastpath.features import features_of_change, features_of_table
 from shardforge.sql.execute.fastpath.shortcuts import COPY_AS_FILES, COPY_BY_WORKER, COPY_UNREAD, Shortcut
+from shardforge.sql.execute.rows import has_effects
 from shardforge.sql.plan import nodes
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.types.encodings import UTF8
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Isolation
 
 HELD_BYTES: Final = 1 << 20
@@ -62,29 +65,36 @@ def fits(session: SessionState, into: Insertion) -> bool:
     """Whether a worker can read the rows of such a COPY: they are what is sent, and what is known before."""
     root, form = into.executable.plan.root, into.form
     assert isinstance(root, nodes.Insert), "a COPY inserts"
-    return not (
-        not into.columns
-        or (form.binary and into.context.eval.settings.client_encoding != UTF8)
-        or form.header_match
-        or form.encoding != UTF8
-        or form.force_null
-        or form.force_not_null
-        or form.default is not None
-        or form.on_error is not None
-        or (form.csv and form.escape != form.quote)
-        or any(_needs_catalog(column.type_oid) for column in into.columns)
-        or not COPY_BY_WORKER.allows(features_of_change(root.change), fast_paths=session.settings.fast_paths)
+    change = root.change
+    understood = CopyFormat(
+        binary=form.binary,
+        csv=form.csv,
+        delimiter=form.delimiter,
+        null=form.null,
+        header=form.header,
+        quote=form.quote,
+        escape=form.quote if form.csv else form.escape,
+    )
+    return (
+        bool(into.columns)
+        and form == understood
+        and not (form.binary and into.context.eval.settings.client_encoding != UTF8)
+        and COPY_BY_WORKER.allows(features_of_change(change), fast_paths=session.settings.fast_paths)
+        and not has_effects((change.checks, change.domains))  # later rows are read and numbered before these run
+        and not _needs_session(session, into)
     )
 
 
-_OF_OBJECTS: Final = frozenset((24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191))
-"""The reg* types, whose texts are names. Those of composite types are read by the catalog too."""
-
-
-def _needs_catalog(type_oid: int) -> bool:
-    """Whether a type's texts are names that a worker does not know. It is told only the labels of enum columns."""
-    element = element_of(type_oid)
-    return (element or type_oid) in _OF_OBJECTS or element in ENUM_OIDS
+def _needs_session(session: SessionState, into: Insertion) -> bool:
+    """Whether a column's type asks for more than a worker is told, which is `Settings` and the labels of enums."""
+    settings = settings_of(session.settings, session.settings.transaction_us)
+    try:
+        for column in into.columns:
+            if not isinstance(session.catalog.type_by_id(column.type_oid), Enum):
+                value_reader(column, into.form, settings)
+    except NoSessionError:
+        return True
+    return False
 
 
 def _allows(session: SessionState, shortcut: Shortcut, into: Insertion) -> bool:
@@ -138,7 +148,7 @@ class BulkCopyIn:
             await self._begin_again(self._load)
         encoded = self._load if isinstance(self._load, EncodedRows) else None
         if self._rows is None and encoded is not None:
-            await encoded.finish()
+            await encoded.stored()
         tag = await (await self._row_by_row()).finish()
         if encoded is not None and encoded.kept:
             await self._session.runner.commit()
@@ -205,8 +215,7 @@ class BulkCopyIn:
         return rows
 
     async def _take(self, load: _Load | EncodedRows, data: bytes, *, final: bool) -> None:
-        most = frames(data, self.columns).tuples if self.binary else data.count(b"\n") + final
-        left = await load.take(data, most, final=final)
+        left = await load.take(data, final=final)
         if isinstance(load, EncodedRows):
             if left is not None:
                 self._held.insert(0, left)
@@ -233,6 +242,7 @@ class BulkCopyIn:
 
     async def _begin_again(self, load: _Load) -> None:
         """Others use the table: insert what was loaded row by row."""
+        load.defaults.give_back_all()
         held, self._held = self._held, []
         self._by_rows.go_on(int(self._into.form.header), 0)
         async for data in load.all_lines():
@@ -242,6 +252,7 @@ class BulkCopyIn:
 
     async def _blame(self, load: _Load, twice: Twice) -> None:
         """Insert two rows with one key: the second one is the error."""
+        load.defaults.give_back_all()  # or a sequence might end first
         for row in twice:
             line, number = await load.line_of(row, self._into)
             self._by_rows.go_on(number, row)
@@ -253,22 +264,25 @@ class BulkCopyIn:
 class _Load:
     """Rows on their way into the new storage of a table."""
 
-    def __init__(self, ddl: Ddl, work: Work, old: Table, new: Table, numbers: Numbers) -> None:
+    def __init__(self, ddl: Ddl, work: Work, old: Table, new: Table, defaults: Defaults, usage: Usage) -> None:
+        self._usage = usage
         self._ddl = ddl
         self._work = work
         self._old, self._new = old, new
-        self._numbers = numbers
+        self.defaults = defaults
         self._writer = BulkWriter(ddl, codec.Dropped(new))
         self.rows = 0
         self.lines = 0
         """Lines of the stream before those that are left."""
         self.twice: Twice | None = None
 
-    async def take(self, data: bytes, most: int, *, final: bool) -> bytes | None:
-        """Store rows, `most` at most. What is returned is left for somebody else, with all that follows."""
-        numbers = await self._numbers.allocate(most)
-        found: Progress = await self._work.call("feed", data, final, numbers, kind=Progress)
+    async def take(self, data: bytes, *, final: bool) -> bytes | None:
+        """Store rows. What is returned is left for somebody else, with all that follows."""
+        numbers = await self.defaults.allocate(await self._work.call("read", data, final, kind=int))
+        found: Progress = await self._work.call("gather", numbers, kind=Progress)
         left = found.left or None
+        if left:
+            self.defaults.give_back_last()
         if found.full or ((found.done or left) and found.rows):
             self.twice = await self._writer.link(self._work)
         if self.twice is None and (found.done or left) and found.rows:
@@ -301,7 +315,6 @@ class _Load:
     async def finish(self) -> bool:
         """Let the table have the rows once the transaction commits. False: others use it, or have written to it."""
         ddl, rows = self._ddl, self.rows
-        self._numbers.used(rows)
         if not rows:
             return True
         if not _is_private(ddl, self._old) and not await self._alone():
@@ -312,6 +325,7 @@ class _Load:
         await ddl.mark_dropped(self._old)
         with ddl.permitted():
             await ddl.put(self._new)
+        self._usage.of(self._new.id).inserted += rows
         ddl.transaction.begin_statement()  # later ones see the rows
         return True
 
@@ -360,26 +374,18 @@ async def _begun(session: SessionState, into: Insertion, rows: CopyIn) -> _Load 
         or await has_rows(ddl, table)
     ):
         return await _encoded(session, into, rows)
-    defaults = defaults_of(session.catalog, into.context, into.executable)
+    defaults = await defaults_of(session, rows)
     if workers is None or not workers.available or defaults is None:
         return None
     new = replace(table, storage_id=await ddl.new_oid(), epoch=table.epoch + 1, version=table.version + 1)
-    numbers = _numbers(session, defaults)
-    sent = _sent(session, into._replace(table=new), defaults.constants, header=into.form.header)
+    sent = _sent(session, into._replace(table=new), defaults, header=into.form.header)
     work = await workers.take()
     try:
         await work.begin(LoadRequest(sent, str(work.folder), work.plain))
     except BaseException:
         await work.close()
         raise
-    return _Load(ddl, work, table, new, numbers)
-
-
-def _numbers(session: SessionState, defaults: Defaults) -> Numbers:
-    """The values of the defaults' sequences. Raises: 42501 unless the user may use them."""
-    for sequence in defaults.sequences.values():
-        session.catalog_functions().sequence(sequence.id, "" if sequence.identity else "Uw")
-    return Numbers(defaults.sequences, session.instance.catalog.sequences, session.sequences)
+    return _Load(ddl, work, table, new, defaults, session.instance.usage)
 
 
 def _is_unread(session: SessionState, into: Insertion) -> bool:
@@ -398,27 +404,36 @@ def _is_unread(session: SessionState, into: Insertion) -> bool:
 
 async def _encoded(session: SessionState, into: Insertion, rows: CopyIn, lines: int = 0) -> EncodedRows | None:
     """Rows of whatever table, from a line on; None where they have to go one by one."""
-    workers, defaults = session.instance.workers, defaults_of(session.catalog, into.context, into.executable)
+    workers, defaults = session.instance.workers, await defaults_of(session, rows)
     if workers is None or not workers.available or defaults is None:
         return None
-    sent = _sent(session, into, defaults.constants, header=into.form.header and not lines)
-    numbers, unread = _numbers(session, defaults), _is_unread(session, into)
+    sent = _sent(session, into, defaults, header=into.form.header and not lines)
     return await EncodedRows.begun(
-        session.instance.catalog.row_numbers, workers, sent, numbers, rows, lines, unread=unread
+        session.instance.catalog.row_numbers, workers, sent, defaults, rows, lines, unread=_is_unread(session, into)
     )
 
 
-def _sent(session: SessionState, into: Insertion, constants: dict[int, str], *, header: bool) -> Sent:
+def _usable_labels(session: SessionState, enum: Enum) -> dict[str, float]:
+    """The labels that the session accepts as input. A line with any other one goes by rows, and gets its error."""
+    catalog, found = session.catalog_functions(), {}
+    for label in each(enum.labels):
+        with suppress(QueryError):
+            found[label.name] = catalog.enum_in(enum.id, label.name)
+    return found
+
+
+def _sent(session: SessionState, into: Insertion, defaults: Defaults, *, header: bool) -> Sent:
     settings, form = session.settings, into.form
     enums = {}
     for column in into.columns:
         found = session.catalog.type_by_id(column.type_oid)
         if isinstance(found, Enum):
-            enums[column.type_oid] = {label.name: label.order for label in found.labels}
+            enums[column.type_oid] = _usable_labels(session, found)
+    layout = into.table.layouts[-1]
     return Sent(
         into.table,
         tuple(column.id for column in into.columns),
-        constants,
+        RowCodec([layout]).encode(tuple(defaults.constants.get(column) for column, _ in layout)),
         TextFormat(form.csv, form.delimiter, form.null, form.quote, form.line_end, form.binary),
         header,
         settings_of(settings, settings.transaction_us),

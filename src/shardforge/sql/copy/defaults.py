@@ -1,102 +1,115 @@
-"""The defaults of columns that a COPY does not name, where they are known without looking at the rows."""
+"""The defaults of the columns that a large COPY does not name. The INSERT's own expressions compute them.
+
+Only two kinds need no evaluation for each row: a value that is the same throughout a statement, and exactly the next
+value of a sequence. With any other default the COPY goes row by row.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from shardforge.errors import QueryError
 from shardforge.sql.bind import tree
+from shardforge.sql.bulk.messages import Numbers
 from shardforge.sql.catalog.descriptors import Sequence
-from shardforge.sql.catalog.sequences import SequenceState
-from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.execute import ExecContext, Executable
-from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.copy.from_stdin import CopyIn
 from shardforge.sql.execute.rows import may_wait
-from shardforge.sql.plan import nodes
-from shardforge.sql.types import oids
-from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.registry import output_function
+from shardforge.sql.session.state import SessionState
 
-NEXTVAL: Final = 1574
-"""The oid of nextval in pg_proc."""
-_INTEGERS: Final = (oids.INT2, oids.INT4, oids.INT8)
-
-
-class Defaults(NamedTuple):
-    """The defaults of a COPY, by column id."""
-
-    constants: dict[int, str]
-    """The defaults that are the same for all rows, as texts."""
-    sequences: dict[int, Sequence]
-    """The sequences of which each row gets the next value."""
+_NEXTVAL: Final = 1574
+_NARROWING: Final = (480, 714)
+"""The oids of the casts from bigint to integer and to smallint. A worker checks that each number fits its column."""
+_NO_NUMBER: Final = ("2200H", "22003")
+"""The sequence is used up, or its value does not fit the column."""
 
 
-def defaults_of(catalog: CatalogSnapshot, context: ExecContext, executable: Executable) -> Defaults | None:
-    """Return the defaults of an INSERT, or None if one differs from row to row and is not a plain nextval."""
-    root = executable.plan.root
-    assert isinstance(root, nodes.Insert), "a COPY inserts"
-    types = {column.id: column.type_oid for column in root.statement.table.columns}
-    found = Defaults({}, {})
-    for column, expression in root.statement.defaults:
-        if not may_wait(expression):
-            value = compile_expression(expression, {})((), context)
-            if value is not None:
-                found.constants[column] = output_function(types[column], STORED_TEXT)(value)
-            continue
-        sequence = catalog.relation_by_id(_sequence_of(expression))
-        if not isinstance(sequence, Sequence) or types[column] not in _INTEGERS:
-            return None
-        found.sequences[column] = sequence
-    return found
+class _Serial(NamedTuple):
+    column: int
+    sequence: Sequence
+    evaluate: Callable[[], Any]
 
 
-def _sequence_of(expression: tree.Expression) -> int:
-    """Return the oid of the sequence if the expression is its nextval, as an integer of any size, or else 0."""
-    while isinstance(expression, tree.Call) and expression.type in _INTEGERS:
-        (first, *others) = expression.args or (None,)
-        if expression.proc == NEXTVAL:
-            return int(first.value) if isinstance(first, tree.Const) else 0
-        if others or first is None:
-            return 0
-        expression = first
-    return 0
+class _Range(NamedTuple):
+    sequence: Sequence
+    first: int
+    length: int
 
 
-class Numbers:
-    """The values of sequences that a COPY uses. They are allocated before the rows are read, one for each line."""
+class Defaults:
+    """The defaults of one COPY, a block of rows at a time."""
 
-    def __init__(self, sequences: dict[int, Sequence], store: SequenceStore, state: SequenceState) -> None:
-        self._store = store
-        self._state = state
-        self._sequences = sequences
-        self._allocated: dict[int, list[tuple[Sequence, int, int]]] = {column: [] for column in sequences}
+    def __init__(self, session: SessionState, constants: dict[int, Any], serials: list[_Serial]) -> None:
+        self.constants = constants
+        """The values that are the same for all rows, by column id."""
+        self._serials = serials
+        self._store = session.instance.catalog.sequences
+        self._state = session.sequences
+        self._blocks: list[list[_Range]] = []
 
-    async def allocate(self, count: int) -> dict[int, list[tuple[int, int, int]]]:
-        """Take `count` more values of each sequence, as ranges (first, step, how many) by column. Raises: 2200H."""
-        found: dict[int, list[tuple[int, int, int]]] = {}
-        for column, sequence in self._sequences.items():
-            found[column] = []
-            await self._state.user.locked(sequence.id, partial(self._allocate, column, count, found[column]))
-        return found
+    async def allocate(self, rows: int) -> Numbers:
+        """Take the sequences' values for the next block.
 
-    async def _allocate(self, column: int, count: int, found: list[tuple[int, int, int]], sequence: Sequence) -> None:
+        Where a sequence ends, there are too few. The block then goes row by row, so that the earliest error is raised.
+        """
+        block: list[_Range] = []
+        self._blocks.append(block)
+        try:
+            for _, sequence, evaluate in self._serials if rows else ():
+                block.append(_Range(sequence, evaluate(), 1))  # this makes all checks of nextval, and sets lastval
+                await self._state.user.locked(sequence.id, partial(self._allocate, rows - 1, block))
+        except QueryError as error:
+            if error.sqlstate not in _NO_NUMBER:
+                raise
+        return {
+            column: [(first, source.increment, length) for source, first, length in block if source.id == sequence.id]
+            for column, sequence, _ in self._serials
+        }
+
+    async def _allocate(self, count: int, block: list[_Range], sequence: Sequence) -> None:
         while count > 0:
-            first, some = await self._store.allocate(sequence, count)
-            found.append((first, sequence.increment, some))
-            self._allocated[column].append((sequence, first, some))
-            count -= some
+            first, length = await self._store.allocate(sequence, count)
+            block.append(_Range(sequence, first, length))
+            self._state.current[sequence.id] = first + (length - 1) * sequence.increment
+            count -= length
 
-    def used(self, rows: int) -> None:
-        """Note that `rows` rows got their values, for currval and lastval. The other values are given back."""
-        state, store = self._state, self._store
-        for allocated in self._allocated.values():
-            left = rows - sum(some for _, _, some in allocated)
-            for sequence, first, some in reversed(allocated):  # a sequence takes back only its latest values
-                left += some
-                if 0 < left <= some:
-                    state.current[sequence.id] = first + (left - 1) * sequence.increment
-                    state.last = sequence.id
-                if left < some:
-                    store.give_back(sequence, first + max(left, 0) * sequence.increment, some - max(left, 0))
-            allocated.clear()
+    def give_back_last(self) -> None:
+        """Give back the values of the last block, whose rows will get theirs one by one."""
+        for sequence, first, length in reversed(self._blocks.pop()):  # a sequence takes back only its latest values
+            self._store.give_back(sequence, first, length)
+
+    def give_back_all(self) -> None:
+        """Give back the values of all blocks."""
+        while self._blocks:
+            self.give_back_last()
+
+
+async def defaults_of(session: SessionState, rows: CopyIn) -> Defaults | None:
+    """Begin the COPY's statement and return its defaults, or None if each row has to compute its own."""
+    await rows.begin()
+    constants: dict[int, Any] = {}
+    serials: dict[int, _Serial] = {}
+    for column, expression, evaluate in rows.copied.defaults():
+        if may_wait(expression):
+            sequence = _sequence_of(session, expression)
+            # Two columns of one sequence take turns. A key that a cycle repeats could not be made again for its error.
+            if sequence is None or sequence.id in serials or sequence.cycle:
+                return None
+            serials[sequence.id] = _Serial(column, sequence, evaluate)
+            continue
+        try:
+            constants[column] = evaluate()
+        except QueryError:  # the first row raises it, unless that row has an earlier error
+            return None
+    return Defaults(session, constants, list(serials.values()))
+
+
+def _sequence_of(session: SessionState, default: tree.Expression) -> Sequence | None:
+    """Return the sequence if the default is that of a serial or identity column."""
+    if isinstance(default, tree.Call) and default.proc in _NARROWING:
+        default = default.args[0]
+    match default:
+        case tree.Call(proc=proc, args=(tree.Const(value=int(oid)), *_)) if proc == _NEXTVAL:
+            return session.sequences.user.find(oid)
+    return None

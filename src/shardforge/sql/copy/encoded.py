@@ -20,7 +20,7 @@ from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
-from shardforge.sql.copy.defaults import Numbers
+from shardforge.sql.copy.defaults import Defaults
 from shardforge.sql.copy.from_stdin import CopyIn
 from shardforge.txn.bulk.loaded import Source
 
@@ -33,7 +33,7 @@ class EncodedRows:
         row_numbers: RowNumbers,
         work: Work,
         sent: Sent,
-        numbers: Numbers,
+        defaults: Defaults,
         rows: CopyIn,
         lines: int,
         *,
@@ -45,9 +45,7 @@ class EncodedRows:
         """
         self._work = work
         self._into = rows
-        self._numbers = numbers
-        self._numbered_rows = 0
-        """How many rows have used values of sequences from `numbers`."""
+        self._defaults = defaults
         self._lines = lines
         """How many lines the worker has not read, and so has not counted."""
         self._row_numbers = row_numbers
@@ -67,7 +65,7 @@ class EncodedRows:
         row_numbers: RowNumbers,
         workers: Workers,
         sent: Sent,
-        numbers: Numbers,
+        defaults: Defaults,
         rows: CopyIn,
         lines: int,
         *,
@@ -80,31 +78,31 @@ class EncodedRows:
         except BaseException:
             await work.close()
             raise
-        return cls(row_numbers, work, sent, numbers, rows, lines, unread=unread)
+        return cls(row_numbers, work, sent, defaults, rows, lines, unread=unread)
 
     @property
     def rows(self) -> int:
         """How many rows are stored."""
         return self._into.rows
 
-    async def take(self, data: bytes, wanted: int, *, final: bool) -> bytes | None:
-        """Have the worker read the next bytes, which complete at most `wanted` rows, and begin to store these.
+    async def take(self, data: bytes, *, final: bool) -> bytes | None:
+        """Have the worker read the next bytes, and begin to store their rows.
 
         If the worker gives up, return the bytes that it has left. The caller feeds them, and all later ones, to `rows`.
         """
         if self._ended:
             return None
-        numbers = await self._numbers.allocate(wanted)
-        if self._numbered and wanted:
-            numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, wanted), 1, wanted)]
+        count: int = await self._work.call("read", data, final, kind=int)
+        numbers = await self._defaults.allocate(count)
+        if self._numbered and count:
+            numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, count), 1, count)]
         keep = self.kept or (self._unread and self._begun and not final)  # a small rest is written as it is
         keep = keep and self._into.may_load
-        encoded: Encoded = await self._work.call("encode", data, final, numbers, keep, kind=Encoded)
-        await self._await_previous_block()
+        encoded: Encoded = await self._work.call("encode", numbers, keep, kind=Encoded)
+        await self.stored()
         self._begun = True
         self.kept = self.kept or (encoded.kept and bool(encoded.portions))
         if encoded.reading is Reading.OVER:
-            await self.finish()
             self._into.go_on(self._lines + encoded.line, self._into.rows)
             return encoded.data
         if encoded.reading is Reading.LEFT:
@@ -118,38 +116,26 @@ class EncodedRows:
 
         The values that were allocated in advance are given up first, so that rows get theirs in the order of the lines.
         """
-        self._forget_numbers()
-        await self._work.call("forget_numbers")
+        self._defaults.give_back_last()
         self._row_numbers.forget_rowids(self._storage)
         self._into.go_on(self._lines + encoded.line, self._into.rows)
         await preemptible(self._into.feed(encoded.data))
         self._ended = not await preemptible(self._into.flush())
         self._lines = self._into.lines - encoded.line
 
-    def _forget_numbers(self) -> None:
-        self._numbers.used(self._numbered_rows)
-        self._numbered_rows = 0
-
     async def _write(self, encoded: Encoded) -> None:
-        before = self._into.rows
-        self._into.go_on(self._lines + encoded.line, before)
+        self._into.go_on(self._lines + encoded.line, self._into.rows)
         await preemptible(self._into.insert(encoded, self._source))
-        self._numbered_rows += self._into.rows - before
 
     async def _write_files(self, timestamp: Timestamp, boundaries: Sequence[bytes]) -> list[MadeFile]:
         found: list[MadeFile] = await self._work.call("write", timestamp, list(boundaries), kind=list[MadeFile])
         return found
 
-    async def _await_previous_block(self) -> None:
+    async def stored(self) -> None:
         """Wait until the previous block is stored, and raise its error if it has one."""
         writing, self._writing = self._writing, None
         if writing is not None:
             await writing
-
-    async def finish(self) -> None:
-        """Wait until the last block is stored, and give back the unused values of sequences."""
-        await self._await_previous_block()
-        self._forget_numbers()
 
     async def close(self) -> None:
         """Stop writing, and release the worker."""

@@ -58,10 +58,12 @@ class CopyIn:
         self.columns = len(columns)
         self.binary = form.binary
         self._context = context
-        self._copied = CopiedRows(executable, context)
+        self.copied = CopiedRows(executable, context)
         self._table = table.name
         self._names = [column.name for column in columns]
-        self._readers = [_reader(column, form, context.eval.settings) for column in columns]
+        self._columns = columns
+        self._readers: list[Reader] = []
+        self._is_begun = False
         self._form = form
         self._stream = _stream_reader(form, len(columns))
         self._fields: Callable[[Item], Sequence[Any]] = (
@@ -98,8 +100,17 @@ class CopyIn:
         """How many lines the inserted rows have taken, with the header."""
         return self._line
 
+    async def begin(self) -> None:
+        """Fire the statement's BEFORE triggers, once. They may change the settings by which values are read."""
+        if not self._is_begun:
+            self._is_begun = True
+            await self.copied.begin()
+            settings = self._context.eval.settings
+            self._readers = [value_reader(column, self._form, settings) for column in self._columns]
+
     async def feed(self, data: bytes) -> None:
         """Take the next piece of the stream."""
+        await self.begin()
         for start in range(0, len(data), PIECE_BYTES):
             if start:
                 await yield_now()
@@ -119,9 +130,8 @@ class CopyIn:
 
     async def insert(self, encoded: Encoded, source: Source) -> None:
         """Insert rows that a worker has encoded. If the worker keeps them, `source` makes their files later."""
-        await self._copied.begin()
         blame = partial(self._blame_line, encoded.data)
-        self._count += await self._copied.insert_encoded(encoded.portions, blame, source if encoded.kept else None)
+        self._count += await self.copied.insert_encoded(encoded.portions, blame, source if encoded.kept else None)
 
     def _blame_line(self, data: bytes, offset: int, error: DatabaseError) -> None:
         reader = _stream_reader(self._form, self.columns)
@@ -140,9 +150,10 @@ class CopyIn:
 
     async def finish(self) -> str:
         """Insert the remaining rows, and return the command tag."""
+        await self.begin()
         await self._take(self._stream.finish())
         await self._flush()
-        await self._copied.finish()
+        await self.copied.finish()
         if self.skipped is not None:
             self.skipped.report()
         return f"COPY {self._count}"
@@ -266,15 +277,14 @@ class CopyIn:
 
     async def _flush(self) -> None:
         rows = self._rows
-        await self._copied.begin()
         if rows:
-            self._count += await self._copied.insert(rows, self._blame)
+            self._count += await self.copied.insert(rows, self._blame)
         self._line = self._line_of(len(self._held) - 1) if self._held else self._line
         self._rows, self._held, self._skipped_places, self._held_bytes = [], [], [], 0
 
     async def _check_held(self) -> None:
         """Check the rows before a line that cannot be read. If one breaks a constraint, its error comes first."""
-        await self._copied.check(self._rows, self._blame)
+        await self.copied.check(self._rows, self._blame)
 
     def _blame(self, offset: int, error: DatabaseError) -> None:
         """Add to an error the line of the row at `offset`."""
@@ -326,7 +336,7 @@ def _cut(text: str) -> str:
     return text if len(raw) <= SHOWN_BYTES else raw[:SHOWN_BYTES].decode(errors="ignore") + "..."
 
 
-def _reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
+def value_reader(column: Column, form: CopyFormat, settings: TypeSettings) -> Reader:
     """Return the function that turns a field into the column's value. It cuts, pads or rounds as assignment does."""
     if form.binary:
         read: Reader = checked(receive_function(column.type_oid, settings))

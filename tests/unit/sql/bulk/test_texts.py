@@ -19,7 +19,7 @@ from shardforge.sql.types.registry import coercion, input_function
 from shardforge.storage.rows.rowblocks import BlockWriter
 from shardforge.storage.rows.rowcodec import RowCodec
 
-SETTINGS = Settings("Europe/Berlin", "ISO, DMY", "postgres", 1, "hex", "UTF8", None)
+SETTINGS = Settings("Europe/Berlin", "ISO, DMY", "postgres", 1, "hex", "UTF8", None, 0, 15, {})
 TEXT, CSV = CopyFormat(), CopyFormat(csv=True, delimiter=",", null="")
 
 TRIES = 100

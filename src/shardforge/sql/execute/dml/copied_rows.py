@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeAlias
+from functools import partial
+from typing import Any, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.tree import Expression
 from shardforge.sql.execute.context import ExecContext, Row, Run, Running, portions
 from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.dml.insert import Insert
@@ -27,21 +29,24 @@ class CopiedRows:
         self._insert = executable.root
         self._plan = executable.plan.root
         self._context = context
-        self._is_begun = False
         self._whole: Run | None = None
         """The one run of all rows, where a batch cannot be finished by itself. Otherwise each batch has its own."""
         self._done = 0
         """How many rows of the present batch are through."""
 
     async def begin(self) -> None:
-        """Fire the statement's BEFORE triggers, unless that has been done."""
-        if not self._is_begun:
-            self._is_begun = True
-            if not isinstance(self._insert, Insert) or self._insert.ends_as_whole:
-                whole = Run(self._context, ())
-                with Running(self._context, self._plan):
-                    await self._insert.begin(whole)
-                self._whole = whole
+        """Fire the statement's BEFORE triggers."""
+        if not isinstance(self._insert, Insert) or self._insert.ends_as_whole:
+            whole = Run(self._context, ())
+            with Running(self._context, self._plan):
+                await self._insert.begin(whole)
+            self._whole = whole
+
+    def defaults(self) -> list[tuple[int, Expression, Callable[[], Any]]]:
+        """The attnum and the expression of each default, with a function that computes it as for one more row."""
+        assert isinstance(self._insert, Insert), "a worker encodes only rows of tables"
+        run = self._whole or Run(self._context, ())
+        return [(attnum, value, partial(function, (), run)) for attnum, value, function in self._insert.defaults()]
 
     async def finish(self) -> None:
         """Do the work that has waited for the last row."""

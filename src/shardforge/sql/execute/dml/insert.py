@@ -69,6 +69,7 @@ class RowMaker:
         self._markers = DefaultMarkers(statement)
         self._defaults: list[Function] = []
         self._default_values: list[tree.Expression] = []
+        self._default_columns: list[int] = []
         self.default_may_wait = False
         for attnum, expression in statement.defaults:
             if attnum in places or attnum not in writer.position:
@@ -76,6 +77,7 @@ class RowMaker:
             places[attnum] = width + len(self._defaults)
             self._defaults.append(compile_expression(expression, {}))
             self._default_values.append(expression)
+            self._default_columns.append(attnum)
             self.default_may_wait |= may_wait(expression)
         null = width + len(self._defaults)
         self.numbered = ROWID_COLUMN in writer.position and ROWID_COLUMN not in places and not table.partitioning
@@ -91,6 +93,10 @@ class RowMaker:
             self._condition = compile_expression(statement.condition, writer.layout)
         self._storage_id = table.storage_id or table.id
         self._hashed = table.sharding.kind == "hash"
+
+    def defaults(self) -> list[tuple[int, tree.Expression, Function]]:
+        """The attnum, expression and function of each default, in the order in which a row computes them."""
+        return list(zip(self._default_columns, self._default_values, self._defaults, strict=True))
 
     def passing(self, rows: Sequence[Row], run: Run) -> Sequence[int]:
         """The offsets of the rows for which COPY's condition holds."""
@@ -151,6 +157,7 @@ class Insert(TableOperator):
         tests = new_row_tests(node, target, compiler)
         self._inserter = Inserter(target, tests)
         self._maker = RowMaker(statement, target)
+        self.defaults = self._maker.defaults
         self._conflict: Conflict | None = None
         if statement.conflict is not None:
             self._conflict = Conflict(node, self._inserter, tests.options, compiler, numbered=self._maker.numbered)
