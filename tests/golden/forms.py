@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-import importlib.util
+import importlib
 import json
 import re
 from pathlib import Path
@@ -34,8 +34,11 @@ from shardforge.txn.shards.shardmap import ShardRow
 from tests.paths import ROOT
 
 RECORDED = ROOT / "src" / "shardforge" / "sim" / "previous_forms.json"
-AS_BYTES = (CANCEL, client.LOCATE, wire.METHOD, transfer.METHOD, transfer.PRESENT)
+_OF_SNAPSHOTS = (transfer.METHOD, transfer.PRESENT, transfer.LIST_FILES, transfer.FILE_PIECE, transfer.TAKEN)
+AS_BYTES = (CANCEL, client.LOCATE, wire.METHOD, *_OF_SNAPSHOTS)
 """Methods that have no `Method`."""
+RETIRED = ("call 9", "method change-members", "method digest.watch")
+"""The previous release sends these only in a cluster whose version is older than its own."""
 STORED = (
     command.Intent,
     command.Record,
@@ -121,15 +124,7 @@ def fits(old: Any, new: Any) -> bool:
     return kept and room and old["tag"] == new["tag"] and set(new["required"]) <= set(old["required"])
 
 
-def _retired() -> set[str]:
-    """The methods of `shard/previous.py`. A release stops calling them when the cluster has its own version."""
-    module = "shardforge.shard.previous"
-    values = vars(importlib.import_module(module)).values() if importlib.util.find_spec(module) else ()
-    return {f"method {value.name}" for value in values if isinstance(value, Method)}
-
-
 if __name__ == "__main__":
-    retired = _retired()
-    kept = [(name, shape) for name, shape in forms().items() if name not in retired]
+    kept = [(name, shape) for name, shape in forms().items() if name not in RETIRED]
     lines = [f"{json.dumps(name)}:{json.dumps(shape, separators=(',', ':'))}" for name, shape in kept]
     RECORDED.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")

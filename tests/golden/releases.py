@@ -1,4 +1,4 @@
-"""Data that earlier releases wrote (`format_1` to `format_4`): how it is recorded, and how tests open and question it.
+"""Data that earlier releases wrote (`format_1` to `format_5`): how it is recorded, and how tests open and question it.
 
 Each folder has the statements that made the data (`made.sql`), the data as archives, and the release's answers
 (`answers.json`) to `questions.sql`.
@@ -29,12 +29,13 @@ from tests.paths import ROOT
 
 Answer = list[list[str | None]]
 
-PREVIOUS_RELEASE = "dd9bd8c6"
-"""The commit of release 0.4.0, whose clusters are upgraded one node at a time."""
+PREVIOUS_RELEASE = "9ab66570"
+"""The commit of release 0.5.0, whose clusters are upgraded one node at a time."""
 FORMAT_1 = Path(__file__).parent / "format_1"
 FORMAT_2 = Path(__file__).parent / "format_2"
 FORMAT_3 = Path(__file__).parent / "format_3"
 FORMAT_4 = Path(__file__).parent / "format_4"
+FORMAT_5 = Path(__file__).parent / "format_5"
 
 
 class ClockOfThatDay:
@@ -43,6 +44,7 @@ class ClockOfThatDay:
     def __init__(self, release: Path) -> None:
         real = SystemClock()
         self.monotonic_ns, self.busy_ns, self.sleep = real.monotonic_ns, real.busy_ns, real.sleep
+        self.spent = real.spent
         self._behind_us = real.wall_us() - int((release / "killed_at_us").read_text(encoding="ascii"))
 
     def wall_us(self) -> int:
@@ -136,9 +138,9 @@ def unpack(archive: Path, folder: Path) -> None:
         packed.extractall(folder)
 
 
-def unpacked(release: Path, folder: Path) -> Config:
+def unpacked(release: Path, folder: Path, archive: str = "data") -> Config:
     """The configuration of a node that finds the release's data directory in `folder`."""
-    unpack(release / "data.tar.xz", folder)
+    unpack(release / f"{archive}.tar.xz", folder)
     cluster = replace(Config().cluster, bind_address="127.0.0.1:0", data_directory=str(folder / "data"))
     return replace(Config(), cluster=cluster)
 

@@ -24,7 +24,6 @@ from shardforge.shard.calls.messages import (
     Unlock,
 )
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM
-from shardforge.versions import OLDEST
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
 
 CLIENT = 4
@@ -168,16 +167,16 @@ async def a_follower_is_read_beside_an_intent(s: Stage) -> None:
 
 
 async def a_reader_comes_while_a_timestamp_is_on_its_way(s: Stage) -> None:
-    """The process takes the cluster for one of the previous release, so each of its snapshots is allocated."""
-    reader, held = await s.cluster.session(CLIENT), s.hold_timestamp(CLIENT, answers=True)
-    s.cluster[CLIENT].host.gate.version = OLDEST
-    earlier = await s.start(held, "SELECT sum(n) FROM t")
+    """A node's own readers allocate their snapshots, and so do the statements of a process without its lease."""
+    node, held = s.cluster[CLIENT], s.hold_timestamp(CLIENT, answers=True)
+    earlier = node.begin(node.store.oracle.next())
+    await held.caught()
     await s.other.run(add(s.a))
-    total = asyncio.create_task(reader.value("SELECT sum(n) FROM t"))
+    committed = max(one.store.oracle.last for one in s.cluster.nodes)
+    snapshot = node.begin(node.store.oracle.next())
     await moment()
     held.release()
-    await earlier
-    assert await total == 1
+    assert await earlier < committed < await snapshot
 
 
 async def a_new_leader_has_yet_to_apply_a_commit(s: Stage) -> None:

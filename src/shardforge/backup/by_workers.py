@@ -31,7 +31,6 @@ from shardforge.storage.engine import Pair
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History, Place, Wanted
-from shardforge.versions import ClusterVersion
 
 PAGE_BYTES: Final = 4 << 20
 SMALL_BYTES: Final = 2 << 20
@@ -39,7 +38,7 @@ SMALL_BYTES: Final = 2 << 20
 SMALL_BYTES_IN_PLACE: Final = 512
 """The same limit where no process is started, as in the simulator."""
 IDLE_SECONDS: Final = 30.0
-READ_PAGE: Final = Method("backup.page", tuple[Wanted, bytes], list[Page], 15.0, since=ClusterVersion.V0_5)
+READ_PAGE: Final = Method("backup.page", tuple[Wanted, bytes], list[Page], 15.0)
 """The answer has no page if no worker can read it there."""
 _OF_THIS_NODE: Final = ("58000", "58030")
 """A worker has ended, or a disk has failed."""
@@ -116,7 +115,7 @@ class FilePages:
     async def _read_at_leader(self, shard: Shard, wanted: Wanted, cursor: bytes) -> Page | None:
         membership, host = self._coordinator.membership, self._coordinator.client.host
         process = next((one for one, node in membership.roster.items() if node == shard.node != host.node), None)
-        if process is None or not membership.calls.are_understood(READ_PAGE):
+        if process is None:
             return None
         if (replica := host.find(shard.id)) is not None and replica.is_whole and self._is_small(replica):
             return None
@@ -196,8 +195,6 @@ class FileLanding:
 
     def takes(self, attempt: int, size: int) -> bool:
         """Count a page of a restore, and return whether it is one for a worker. `size` is without compression."""
-        if not self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
-            return False  # a leader of release 0.4.0 would mix the files of a page that comes to two nodes
         came = self._came[attempt] = self._came.get(attempt, 0) + size
         small = _small_bytes(self._workers)
         may_get_worker = self._turn.locked() or self._waiting.has(attempt) or self._workers.available

@@ -54,7 +54,6 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -195,8 +194,7 @@ class LocalCluster:
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
             planned = await self._plan(name, state)
-            takes_blocks = self._coordinator.client.host.gate.allows(ClusterVersion.V0_5)
-            return Landing(planned.keys.spans, state.position, planned.plan.notices, takes_blocks)
+            return Landing(planned.keys.spans, state.position, planned.plan.notices, takes_blocks=True)
 
         return await transact(self._coordinator, begin)
 

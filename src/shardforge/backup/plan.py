@@ -21,7 +21,6 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Database, Role, Schema, Sequence, Table
 from shardforge.sql.catalog.replication.descriptors import Subscription
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.stored.numbers import Numbers, lasting, renumber
@@ -137,7 +136,6 @@ class Planner:
             await renumber(self._catalog, found, oids)
         for found in kept:
             new = numbers.descriptor(found)
-            require_version(self._catalog.coordinator.client.host.gate, new)
             self._rows.append(codec.encode_row(0 if isinstance(new, Role | Database) else database, new))
             if isinstance(found, Table) and isinstance(new, Table):
                 self._tables.append((found, new))

@@ -49,7 +49,6 @@ class LinkReport(msgspec.Struct, frozen=True, array_like=True):
     ended: int = 0
     """The incarnation of its process, if that serves no more because the node is excluded."""
     condition: Condition | None = None
-    """Nodes of release 0.4.0 tell none."""
 
     @property
     def tells_of_trouble(self) -> bool:

@@ -101,7 +101,7 @@ class Outlook:
         found = self._nodes[node]
         signs = {
             "is excluded because of a cut link": found["excluded"],
-            "is sick": found.get("sick"),  # a controller of release 0.4.0 does not tell
+            "is sick": found["sick"],
             "has a full disk": found["disk"] == "full",
         }
         return {words for words, holds in signs.items() if holds}

@@ -23,14 +23,13 @@ from shardforge.node.agent import NodeAgent
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.versions import ClusterVersion
 
-MAY_STOP: Final = Method("stop.may", NOTHING, str, 30.0, ClusterVersion.V0_5)
+MAY_STOP: Final = Method("stop.may", NOTHING, str, 30.0)
 """An operator's question, which nodes do not send. The answer is the reason against it, or ""."""
-CHECK_STOP: Final = Method("stop.check", NOTHING, str, 30.0, ClusterVersion.V0_5)
+CHECK_STOP: Final = Method("stop.check", NOTHING, str, 30.0)
 """The same question, whose answer gives no leave."""
-IS_STOPPING: Final = Method("stop.intended", NOTHING, bool, 1.0, ClusterVersion.V0_5)
-IS_OTHER_STOPPING: Final = Method("stop.intended.by", NodeId, bool, 3.0, ClusterVersion.V0_5)
+IS_STOPPING: Final = Method("stop.intended", NOTHING, bool, 1.0)
+IS_OTHER_STOPPING: Final = Method("stop.intended.by", NodeId, bool, 3.0)
 """An excluded node asks a machine through a node that serves."""
 CATCH_UP_SECONDS: Final = 0.5
 """The time between the two looks at the cluster."""
@@ -138,8 +137,6 @@ class Safety:
         return found
 
     async def _stopping_machines(self) -> list[NodeId]:
-        if not self._peering.gate.allows(IS_STOPPING.since):
-            return []
         others = sorted({member.first for member in self._peering.book.members} - {self._machine})
         go_between = self._go_between()
         answers = await asyncio.gather(*(self._may_be_stopping(machine, go_between) for machine in others))

@@ -26,7 +26,6 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop
-from shardforge.versions import ClusterVersion
 
 SURVEY_PAIRS = 3_000
 """The number of pairs that are examined on a thread at a time."""
@@ -46,9 +45,7 @@ class Balance(NamedTuple):
     at: bytes
 
 
-CHANGE = Method("change-members", tuple[ShardId, ConfChange], bool, 2.0)
-"""The previous release's form of `CHANGE_FROM`."""
-CHANGE_FROM = Method("change-from", tuple[ShardId, ConfState, ConfChange], bool, 2.0, since=ClusterVersion.V0_5)
+CHANGE_FROM = Method("change-from", tuple[ShardId, ConfState, ConfChange], bool, 2.0)
 HAND_OVER = Method("hand-over", tuple[ShardId, NodeId, bool], NOTHING, 2.0)
 CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
@@ -68,7 +65,6 @@ class ShardLeaders:
         self._leaders = services.leaders
         self._calls = calls
         self._blocking = blocking
-        calls.answer(CHANGE, self._change)
         calls.answer(CHANGE_FROM, self._change_from)
         calls.answer(HAND_OVER, self._hand_over)
         calls.answer(CATCH_UP, self._catch_up)
@@ -85,9 +81,7 @@ class ShardLeaders:
 
         The leader declines if the members are others by now: two removals that are each safe may not be so together.
         """
-        if self._host.gate.allows(CHANGE_FROM.since):
-            return await self._calls.to(leader, CHANGE_FROM, (shard, members, change))
-        return await self._calls.to(leader, CHANGE, (shard, change))
+        return await self._calls.to(leader, CHANGE_FROM, (shard, members, change))
 
     async def hand_over(self, leader: NodeId, shard: ShardId, to: NodeId, *, forced: bool) -> None:
         """Let another node lead. Unless it is forced, the leader refuses what would end a load or hold up writers."""
@@ -119,9 +113,6 @@ class ShardLeaders:
         if leader is None:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
         return leader
-
-    async def _change(self, asked: tuple[ShardId, ConfChange]) -> bool:
-        return self._led(asked[0], serving=False).group.change_members(asked[1])
 
     async def _change_from(self, asked: tuple[ShardId, ConfState, ConfChange]) -> bool:
         shard, members, change = asked

@@ -22,7 +22,6 @@ from shardforge.cluster.vitals import Chart, Nap, Vitals, Weights
 from shardforge.ids import NodeId
 from shardforge.node.reports import AddressBook
 from shardforge.shard.services import ShardServices
-from shardforge.versions import ClusterVersion
 
 NAP_SECONDS: Final = (0.03, 0.22)
 LATE_MS: Final = 10
@@ -103,8 +102,6 @@ class SickWatch:
         host, chart, weights = self._host, self._chart, self._weights()
         chart.end_round(host.take_longest_sync_ns() / 1e6, set(self._services.nodes()))
         self.vitals, self.has_slow_link = chart.vitals(weights), chart.slowest_trip() > ROUND_TRIP_MS
-        if not host.gate.allows(ClusterVersion.V0_5):  # an earlier controller would give the shards back at once
-            return
         self._allow_for_distances(weights)
         usual = usual_vitals({**others, host.node: self.condition}, weights)
         self._diagnosis.end_round(None if usual is None else symptom_of(self.vitals, usual))

@@ -15,7 +15,6 @@ from shardforge.node.membership.takeover import SILENCE_SECONDS
 from shardforge.shard.host.floors import has_reached
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.world import World
-from shardforge.versions import NEWEST
 
 AWAY_SECONDS_MAX: Final = 6 * SILENCE_SECONDS
 """The original is away for up to so long, unless its copy serves or stops before."""
@@ -40,7 +39,7 @@ class Clones:
 
     async def clone(self, node: SimNode, seconds: float) -> None:
         """Copy a node's disk, and start the copy after some seconds. Requires: no replica is damaged."""
-        if self.under_way or node.version.version < NEWEST:  # the previous release believes every copy
+        if self.under_way:
             return
         self.under_way, self._made = True, self._made + 1
         twin = node.copy_to(f"copy{self._made}")

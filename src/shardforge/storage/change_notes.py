@@ -78,8 +78,6 @@ class ChangeNotes:
         """The notes that no page has yet."""
         self._size = 0
         self._notes_newest = 0
-        self._demanded = False
-        self._is_unreadable = False
         self._bound = 0
         """A floor in place of an unknown one, until a batch has stored it."""
         self._coming = b""
@@ -91,23 +89,13 @@ class ChangeNotes:
 
     # ---- writing ---------------------------------------------------------------------------------
 
-    @property
-    def has_begun(self) -> bool:
-        """Whether the engine is known to have notes, so that `may_begin` does not matter."""
-        return self._head is not None
-
-    def writes(self, versions: Sequence[Version], stretches: Sequence[Stretch], may_begin: bool) -> list[Write]:
-        """Return the writes that belong into the batch of these versions. Call `written` if the engine takes them.
-
-        `may_begin`: no release that lacks notes can get this engine any more. Such a release would leave them behind.
-        """
+    def writes(self, versions: Sequence[Version], stretches: Sequence[Stretch]) -> list[Write]:
+        """Return the writes that belong into the batch of these versions. Call `written` if the engine takes them."""
         self._coming, self._coming_head, self._coming_page = b"", None, False
         if not self._loaded:
             self._load()
         head = self._head
         if head is None:  # a new shard's first batch begins the notes, so its floor is 0
-            if not may_begin and not self._demanded:
-                return [give_up()] if self._is_unreadable else []
             head = self._coming_head = (_surveyed_floor(self._engine), 0, [])
         if self._bound:
             head = self._coming_head = (min(head[0], self._bound), head[1], head[2])
@@ -161,7 +149,7 @@ class ChangeNotes:
             head = self._engine.get(_HEAD)
             notes = [] if head is None else list(self._engine.scan(_NOTE, _PAGE))
         except DamageError:  # writes go on beside damage, and the notes begin anew
-            head, notes, self._is_unreadable = None, [], True
+            head, notes = None, []
         self._head = None if head is None else _decode_head(head)
         for _, note in notes:
             self._add(note, _decode_note(note)[0])
@@ -170,10 +158,9 @@ class ChangeNotes:
     # ---- reading ---------------------------------------------------------------------------------
 
     def lacks_floor(self) -> bool:
-        """Return whether nothing is known about older versions. Every batch is noted from now on."""
+        """Return whether nothing is known about older versions."""
         if not self._loaded:
             self._load()
-        self._demanded = True
         return not self._bound and (self._head is None or self._head[0] == INFINITY)
 
     def bound(self, timestamp: int) -> None:

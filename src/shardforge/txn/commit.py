@@ -58,7 +58,6 @@ from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import Streamed
 from shardforge.txn.bulk.streaming import stream
 from shardforge.txn.states import TxnState
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -218,7 +217,7 @@ class CommitProcess:
         """Whether the writes go in one command although they are many, because they are small and lie in one shard.
 
         Such are the index entries of some hundred rows. As intents, each would be written three times.
-        A split may still make intents of them, and a leader of 0.4 would not list so many when it finds them.
+        A split may still make intents of them.
         """
         transaction, router = self._transaction, self._coordinator.router
         values = transaction.writes.values
@@ -227,7 +226,7 @@ class CommitProcess:
         shard = router.shard_of(min(values))
         if shard.id == META_SHARD or shard is not router.shard_of(max(values)):
             return False
-        return are_small(list(values.items())) and self._coordinator.client.host.gate.allows(ClusterVersion.V0_5)
+        return are_small(list(values.items()))
 
     async def _prepare_attempt(self) -> None:
         """Stream the writes if that is needed, divide the transaction by shard, and run the attempt. It takes long."""

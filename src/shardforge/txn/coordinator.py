@@ -218,7 +218,7 @@ class Coordinator:
         snapshot = self.try_snapshot()
         if snapshot:
             return snapshot
-        if self.copies.are_known and self.holds_lease():
+        if self.holds_lease():
             floor = self.oracle.last
             self.snapshots.pin(floor)  # the answer is at least this, and its versions must stay while it is under way
             try:

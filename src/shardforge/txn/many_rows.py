@@ -19,7 +19,6 @@ from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.state.descriptor import META_START
 from shardforge.txn.locking import note_lock
 from shardforge.txn.rows import HeldLock, Locked
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
@@ -33,8 +32,6 @@ async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: Lo
     """
     shard, locks, coordinator = _plain_shard(transaction, keys), transaction.row_locks, transaction.coordinator
     if shard is None or not transaction.snapshot:
-        return False
-    if shard.local is None and not coordinator.client.host.gate.allows(ClusterVersion.V0_5):
         return False
     as_spans = locks.spans is not None and coordinator.memory.are_many(before) and max(keys) < META_START
     locks.enter(transaction, shard)

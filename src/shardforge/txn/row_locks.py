@@ -23,7 +23,6 @@ from shardforge.shard.calls.messages import (
     Call,
     Check,
     Granted,
-    LockFree,
     LockNext,
     LockRow,
     LockWaitPolicy,
@@ -39,7 +38,6 @@ from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.state.descriptor import Span
 from shardforge.storage.newest_cache import ABSENT, Entry
 from shardforge.txn.rows import HeldLock
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -282,31 +280,27 @@ class RowLocks:
         self, transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None
     ) -> int | None:
         """One round trip of `take_ahead`."""
-        has_wishes = self._coordinator.client.host.gate.allows(ClusterVersion.V0_5)
-        portions = self._portions(rows, has_wishes)
+        portions = self._portions(rows)
         for shard in [portion[0] for portion in portions] + ([] if serial is None else [serial.shard]):
             self.enter(transaction, shard)
             if self._returned:
                 await self._return_to(shard)
         txn, step = self._txn, self.next_step()  # one step for all calls, since they may overtake each other
-        calls: list[tuple[Shard, Call[Granted | GrantedEach | NextLocked]]] = [
-            (shard, LockEach(txn, step, parts) if has_wishes else LockFree(txn, step, parts[0][1], parts[0][0].vacant))
-            for shard, parts in portions
+        calls: list[tuple[Shard, Call[GrantedEach | NextLocked]]] = [
+            (shard, LockEach(txn, step, parts)) for shard, parts in portions
         ]
         if serial is not None:
             calls.append((serial.shard, LockNext(txn, step, serial.data)))
         try:
             answers = await ask_all(calls)
         except BaseException:
-            self.abandoned, self._withdrawn = True, step if has_wishes else 0
+            self.abandoned, self._withdrawn = True, step
             for shard, parts in portions:
                 self.withdraw(transaction, shard, [key for _, keys in parts for key in keys])
             raise
         for (shard, parts), answer in zip(portions, answers, strict=False):
             if isinstance(answer, GrantedEach):
                 self._note_ahead(transaction, shard, parts, answer)
-            elif isinstance(answer, Granted):
-                self._note_ahead(transaction, shard, parts, GrantedEach(answer.lock_epoch, [answer.rows], ()))
         if serial is None or not isinstance(allocated := answers[-1], NextLocked):
             return None
         if allocated.keys:
@@ -314,20 +308,20 @@ class RowLocks:
             self._note_ahead(transaction, serial.shard, [(PLAIN[LockStrength.UPDATE], list(allocated.keys))], granted)
         return allocated.value
 
-    def _portions(self, rows: Mapping[bytes, Wish], has_wishes: bool) -> list[tuple[Shard, list[Part]]]:
-        """The remote rows that were not asked for yet, divided into calls. Without wishes, a call has one strength."""
+    def _portions(self, rows: Mapping[bytes, Wish]) -> list[tuple[Shard, list[Part]]]:
+        """The remote rows that were not asked for yet, divided into calls."""
         wanted: dict[Shard, dict[Wish, list[bytes]]] = {}
         for key, wish in rows.items():
             shard = self._coordinator.router.shard_of(key)
             if shard.local is None and not self.is_ahead(key):
-                wanted.setdefault(shard, {}).setdefault(wish if has_wishes else PLAIN[wish.vacant], []).append(key)
+                wanted.setdefault(shard, {}).setdefault(wish, []).append(key)
         portions: list[tuple[Shard, list[Part]]] = []
         for shard, by_wish in wanted.items():
             room = 0
             for wish, keys in by_wish.items():
                 for first in range(0, len(keys), KEYS_A_CALL):
                     some = keys[first : first + KEYS_A_CALL]
-                    if len(some) > room or not has_wishes:
+                    if len(some) > room:
                         portions.append((shard, []))
                         room = KEYS_A_CALL
                     portions[-1][1].append((wish, some))

@@ -117,8 +117,11 @@ def test_definitions_go_both_ways(tmp_path: Path) -> None:
         assert answers(old) == expected
 
 
-def test_definitions_of_0_3_0_keep_their_meaning_and_that_release_refuses_a_newer_backup(tmp_path: Path) -> None:
-    of_old = release("ca2e9c1b", tmp_path)
+@pytest.mark.parametrize("commit", ["ca2e9c1b", "dd9bd8c6"], ids=["0.3.0", "0.4.0"])
+def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_backup(
+    commit: str, tmp_path: Path
+) -> None:
+    of_old = release(commit, tmp_path)
     with started(tmp_path / "upgraded", of_old) as old:
         expected = define(old)
     with started(tmp_path / "upgraded", {}) as new:
@@ -126,5 +129,5 @@ def test_definitions_of_0_3_0_keep_their_meaning_and_that_release_refuses_a_newe
         execute(new, VIRTUAL)
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read: b'4'" in restore(old, tmp_path / "backup").stderr
+        assert "a catalog row cannot be read: b'5'" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"

@@ -13,7 +13,6 @@ from shardforge.shard.leader import recovery
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.state.command import Prepare
 from shardforge.txn import commit
-from shardforge.versions import ClusterVersion
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
 pytestmark = pytest.mark.interpreted
@@ -63,19 +62,17 @@ def counted_intents() -> Iterator[list[int]]:
 
 
 @pytest.mark.parametrize(
-    ("rows", "text", "version", "intents"),
+    ("rows", "text", "intents"),
     [
-        (ROWS, "''", ClusterVersion.V0_5, 0),
-        (ROWS + 1, "''", ClusterVersion.V0_5, WRITES + 1 + TERMS),
-        (ROWS, "repeat('x', 110000)", ClusterVersion.V0_5, WRITES),
-        (ROWS, "''", ClusterVersion.V0_4, WRITES),
+        (ROWS, "''", 0),
+        (ROWS + 1, "''", WRITES + 1 + TERMS),
+        (ROWS, "repeat('x', 110000)", WRITES),
     ],
-    ids=["dense", "too many", "too large", "an old cluster"],
+    ids=["dense", "too many", "too large"],
 )
-def test_only_a_dense_commit_needs_no_intents(rows: int, text: str, version: ClusterVersion, intents: int) -> None:
+def test_only_a_dense_commit_needs_no_intents(rows: int, text: str, intents: int) -> None:
     async def scene(cluster: Cluster) -> None:
         client = await client_of(cluster)
-        cluster[CLIENT].host.gate.version = version
         with counted_intents() as counts:
             await client.run(insert(rows, text))
         assert sum(counts) == intents

@@ -9,7 +9,6 @@ from shardforge.shard.calls.messages import LockRow, ReadKeys, Unlock
 from shardforge.shard.leader import locking, span_locks
 from shardforge.sql.execute.dml import update
 from shardforge.txn import many_rows
-from shardforge.versions import ClusterVersion, VersionGate
 from tests.sim.commits.test_span_locks import LARGE, LEADER, ROWS, leader_of, play
 from tests.sim.mutation import mutated
 from tests.sim.scenes import until
@@ -103,18 +102,5 @@ def test_the_rows_are_held_although_an_answer_is_lost(crashes: bool, as_spans: b
         assert (await work, await other.value(FREE)) == ("ok", 0)
         await large.run("COMMIT")
         assert await other.value("SELECT sum(n) FROM t") == ROWS
-
-    play(scene)
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
-def test_a_leader_of_the_last_release_gets_no_run(monkeypatch) -> None:
-    async def scene(cluster, large, other) -> None:
-        held = cluster.hold(LockRun)
-        with monkeypatch.context() as patch:
-            patch.setattr(VersionGate, "allows", lambda _, version: version < ClusterVersion.V0_5)
-            await large.run("UPDATE t SET n = n + 1", "COMMIT")
-        assert (held.parcels, await other.value("SELECT sum(n) FROM t")) == ([], ROWS)
 
     play(scene)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any
@@ -20,7 +19,6 @@ from shardforge.backup.schedule import rules, series
 from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup_metrics
 from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
-from shardforge.config import Config
 from shardforge.config.live import ClusterRole
 from shardforge.errors import QueryError, StorageError
 from shardforge.sim.run import simulate
@@ -28,7 +26,6 @@ from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.txn.internal import transact
-from shardforge.versions import ClusterVersion
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.slow import slow_after
@@ -263,19 +260,6 @@ def test_a_first_backup_whose_last_answer_is_lost_is_not_made_again() -> None:
         assert ([backup.full for backup in await s.archive.backups()], await s.spans()) == ([True, False], 1)
 
     play(scene)
-
-
-def test_the_schedule_waits_for_the_clusters_version() -> None:
-    async def scene(cluster: Cluster) -> None:
-        with pytest.raises(QueryError, match="need cluster version") as caught:
-            await Stage(cluster).schedule()
-        assert caught.value.sqlstate == "55000"
-        await Stage(cluster).run("ALTER SYSTEM RESET backup.destination")
-
-    def held(config: Config) -> Config:
-        return dataclasses.replace(config, cluster=dataclasses.replace(config.cluster, hold_version=True))
-
-    run_scene(scene, nodes=1, shards=1, version=ClusterVersion.V0_4, configure=held)
 
 
 async def a_slow_full_backup(s: Stage, monkeypatch: pytest.MonkeyPatch) -> str:

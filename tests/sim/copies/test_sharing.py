@@ -22,7 +22,6 @@ from shardforge.shard.sharing.loans import LOAN_SECONDS
 from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PAUSES, PERIOD_LOOKS
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
-from shardforge.versions import OLDEST
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, Stage, play
 from tests.sim.scenes import Held, SceneClient, now, until
 
@@ -232,18 +231,6 @@ def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> Non
 
     with pytest.raises(RuntimeError, match="the mirror of shard 1 has ended on an internal error"):
         play(scene, machines=1)
-
-
-@pytest.mark.interpreted
-def test_no_copy_is_read_before_the_version_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(s: Stage) -> None:
-        counts = count_reading_calls(s)
-        await together([await s.cluster.session(node) for node in (2, 4, 5)], *5 * (SCAN, BY_KEY))
-        assert {kind for kind, _ in counts} == {"Allocate", "ReadKeys", "ScanSpans"}
-        assert [s.copy_at(node) for node in (2, 4, 5)] == [None] * 3
-
-    monkeypatch.setattr("shardforge.node.controller.loop.NEWEST", OLDEST)
-    play(scene, version=OLDEST)
 
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.slow] * (seed > 0)) for seed in range(SEEDS)])

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
-from shardforge.config import Config
 from shardforge.sql.statistics.examination import EXAMINE, Examiner
-from shardforge.versions import ClusterVersion
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
@@ -53,16 +50,3 @@ def test_a_sample_that_is_ordered_before_ddl_is_taken_again() -> None:
         assert await distinct_kinds(cluster, client) == 3
 
     run_scene(scene, nodes=2, processes=2, shards=1, analyzing=True)
-
-
-def test_the_controller_samples_by_itself_until_the_upgrade_is_over() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client, orders = await cluster.session(1), cluster.hold(EXAMINE)
-        await client.run(TABLE)
-        assert await distinct_kinds(cluster, client) == 7
-        assert not orders.parcels
-
-    def held(config: Config) -> Config:
-        return replace(config, cluster=replace(config.cluster, hold_version=True))
-
-    run_scene(scene, nodes=2, processes=2, shards=1, analyzing=True, version=ClusterVersion.V0_4, configure=held)

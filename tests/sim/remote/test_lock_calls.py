@@ -12,10 +12,9 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire.conversation import Conversation
 from shardforge.shard.calls.lock_messages import LockEach, Withdraw
-from shardforge.shard.calls.messages import LockFree, LockRow, Unlock
+from shardforge.shard.calls.messages import LockRow, Unlock
 from shardforge.shard.leader import locking
 from shardforge.txn.row_locks import RowLocks
-from shardforge.versions import ClusterVersion
 from tests.sim.remote.mutants import noticing
 from tests.sim.scenes import Cluster, SceneClient, run_scene
 
@@ -43,7 +42,7 @@ async def clients(cluster: Cluster) -> tuple[SceneClient, SceneClient]:
 async def calls(cluster: Cluster, work: Awaitable[object]) -> list[type]:
     """The kinds of the calls that lock and unlock during some work."""
     seen: list[type] = []
-    for kind in (LockEach, LockFree, LockRow, Unlock):
+    for kind in (LockEach, LockRow, Unlock):
         cluster.hold(kind, when=lambda parcel: seen.append(type(parcel.call)))
     await work
     return seen[:]
@@ -114,15 +113,6 @@ async def a_series_makes_two_calls_at_most(cluster: Cluster) -> None:
     assert len(await calls(cluster, tags)) <= 2
     await far.run("COMMIT")
     assert await near.rows("SELECT (SELECT count(*) FROM child), count(*) FROM tag") == [(52, 52)]
-
-
-async def a_cluster_of_the_last_version_gets_no_new_call(cluster: Cluster) -> None:
-    near, far = await clients(cluster)
-    cluster[2].host.gate.version = ClusterVersion.V0_4
-    work = far.run(f"{BY_CODE} NOTHING", f"{BY_CODE} UPDATE SET n = 1", "INSERT INTO child VALUES (9, 5, 'n6', 'x')")
-    assert set(await calls(cluster, work)) == {LockFree, Unlock}
-    assert await near.outcome(nowait("parent", 7), nowait("parent", 8), nowait("child", 1, "KEY SHARE")) == "ok"
-    assert [await near.outcome(nowait("parent", row)) for row in (5, 6)] == ["55P03"] * 2
 
 
 # ---- what others see -----------------------------------------------------------------------------
@@ -257,7 +247,6 @@ MUTANTS = {
         an_upsert_of_old_and_new_rows_makes_two,
         rows_that_are_held_take_no_call,
         a_series_makes_two_calls_at_most,
-        a_cluster_of_the_last_version_gets_no_new_call,
         an_upsert_holds_what_postgresql_holds,
         a_delete_that_waits_holds_no_entry,
         a_series_outlives_its_leader,

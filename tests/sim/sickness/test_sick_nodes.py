@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -19,7 +18,6 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.sim.cluster import SETTINGS
 from shardforge.sim.run import simulate
 from shardforge.sim.sickness import TABLE, judge_all, judge_one, make_rows, suffering, writes_at
-from shardforge.versions import OLDEST
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 
@@ -204,18 +202,6 @@ def test_an_observer_may_be_far() -> None:
     run_scene(scene, nodes=4, observers=1)
 
 
-def test_nobody_is_sick_while_a_node_can_go_back_to_the_previous_release() -> None:
-    async def scene(cluster: Cluster) -> None:
-        async with suffering(cluster.world, [cluster[2]], "far", 0):
-            await asyncio.sleep(6)
-            assert (unready(cluster), cluster[1].host.surroundings.longer_us) == (set(), {})
-
-    def held(config):
-        return replace(config, cluster=replace(config.cluster, hold_version=True))
-
-    run_scene(scene, version=OLDEST, configure=held)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "nodes"), [(1, 3), (2, 3), (3, 5)])
 def test_random_ailments_beside_clients(seed: int, nodes: int) -> None:
@@ -223,7 +209,7 @@ def test_random_ailments_beside_clients(seed: int, nodes: int) -> None:
     assert report.violations == []
 
 
-UNMEASURED = (SickWatch.end_round, "not host.gate.allows(ClusterVersion.V0_5)", "True")
+UNMEASURED = (SickWatch.end_round, "self._allow_for_distances(weights)", "return")
 """The rules of release 0.4.0."""
 MUTANTS = {
     **{f"no vitals: {one}": (UNMEASURED, partial(play_one, one, 2), "no progress") for one in CAUSES if one != "lossy"},

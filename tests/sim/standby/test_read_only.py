@@ -23,7 +23,6 @@ from shardforge.txn.commit import CommitProcess
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.write_gate import WriteGate
-from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
 from tests.sim.commits.lone_scenes import ADD, warm_up
 from tests.sim.mutation import mutated
@@ -235,15 +234,14 @@ def test_a_process_that_cannot_read_a_new_role_takes_no_write() -> None:
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
-    ("version", "role", "meanwhile", "afterwards"),
+    ("role", "afterwards"),
     [
-        (NEWEST, ClusterRole.DEMOTED, "25006", "25006"),
-        (NEWEST, ClusterRole.PRIMARY, "25006", "ok"),
-        (OLDEST, ClusterRole.PRIMARY, "ok", "ok"),
+        (ClusterRole.DEMOTED, "25006"),
+        (ClusterRole.PRIMARY, "ok"),
     ],
 )
 def test_a_process_that_cannot_read_its_role_tries_again_and_takes_no_write_in_doubt(
-    version: ClusterVersion, role: ClusterRole, meanwhile: str, afterwards: str
+    role: ClusterRole, afterwards: str
 ) -> None:
     async def scene(cluster: Cluster) -> None:
         node = cluster[1]
@@ -254,15 +252,11 @@ def test_a_process_that_cannot_read_its_role_tries_again_and_takes_no_write_in_d
             await cluster.restart(1)
             await asyncio.sleep(1)
             client = await cluster.session(1)
-            assert node.host.gate.version is version
-            assert await client.outcome("INSERT INTO t VALUES (1)") == meanwhile
+            assert await client.outcome("INSERT INTO t VALUES (1)") == "25006"
         await until(lambda: node.instance.live.altered)
         assert await client.outcome("INSERT INTO t VALUES (1)") == afterwards
 
-    def held_back(config: Config) -> Config:
-        return replace(config, cluster=replace(config.cluster, hold_version=True))
-
-    run_scene(scene, nodes=1, shards=1, version=version, configure=held_back)
+    run_scene(scene, nodes=1, shards=1)
 
 
 @pytest.mark.slow

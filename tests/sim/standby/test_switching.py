@@ -23,7 +23,6 @@ from shardforge.scheduler.waiting import cancel_all
 from shardforge.sim.cluster import end_all
 from shardforge.sim.run import play
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
-from shardforge.versions import OLDEST
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SCENE_SECONDS_MAX, Cluster, until
 
@@ -247,13 +246,6 @@ async def test_a_standby_whose_first_backup_never_lands_falls_behind(r: Regions)
         await r.b.command(follow)
         await asyncio.sleep(5)
         assert (r.b.standby["moment_us"], r.b.standby["behind_seconds"] > 4) == (None, True)
-
-
-@on_two_regions
-async def test_a_standby_needs_the_newest_cluster_version(r: Regions) -> None:
-    r.b[1].host.gate.version = OLDEST
-    assert "needs cluster version 0.5" in await r.b.refusal(follow)
-    assert r.b.takes_writes
 
 
 # ---- two commands at once ----------------------------------------------------------------------------

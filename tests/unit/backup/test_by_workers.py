@@ -11,6 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.backup import by_workers, creation, recovery
+from shardforge.backup.cluster import Landing
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import State
@@ -24,7 +25,6 @@ from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.bulk import ingest, pieces
 from shardforge.txn.feeds.history import Wanted
-from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY, run, running_node, session_of
 
 BACK = Selection("shardforge", "t", "back")
@@ -95,13 +95,13 @@ async def test_a_backup_is_made_on_a_disk_that_takes_no_files(monkeypatch: pytes
         assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
 
 
-async def test_a_cluster_of_the_previous_version_gets_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_that_takes_no_blocks_gets_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_node() as node:
         session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
         await run(session, FILL.format(1, 60))
         await creation.create(cluster, archive)
-        monkeypatch.setattr(node.host.gate, "version", OLDEST)
+        monkeypatch.setattr("shardforge.backup.local.Landing", lambda *fields, takes_blocks: Landing(*fields))
         monkeypatch.setattr(State, "blocks", None)
         assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
 

@@ -27,7 +27,8 @@ BEFORE = OLDEST - 1
 NODE_FILES = {
     "of release 0.3.0": (1, {}),
     "held by release 0.4.0": (3, {"cluster_version": 3, "pinned_at": (0, 0)}),
-    "pinned amid the raise to 0.4": (4, {"cluster_version": 3, "pinned_at": (2, 50)}),
+    "held by release 0.5.0": (4, {"cluster_version": 4, "pinned_at": (0, 0)}),
+    "pinned amid the raise to 0.5": (5, {"cluster_version": 4, "pinned_at": (2, 50)}),
 }
 """The format of an outdated directory's node.toml, and what the file says of the cluster's version."""
 
@@ -97,7 +98,7 @@ async def test_the_directory_stays_as_it_is_while_the_version_is_held(tmp_path: 
 async def test_it_gets_the_newest_version_and_refuses_a_member_that_was_missed(tmp_path: Path, other: str) -> None:
     hellos: list[codec.Hello] = []
     async with answering(hellos) as address:
-        config = outdated(tmp_path, "held by release 0.4.0", other=address)
+        config = outdated(tmp_path, "held by release 0.5.0", other=address)
         own = cluster_of(tmp_path)
         hellos.append(codec.Hello(own, 2) if other == "upgraded" else codec.Hello("other", 2, BEFORE, BEFORE))
         async with running_node(config) as node:

@@ -24,14 +24,7 @@ from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
 
 PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
-ADDED_FIELDS = {
-    "Database.connection_limit",
-    "Index.computed_by",
-    "Index.scattered",
-    "IndexColumn.digest",
-    "Operator.comment",
-    "PartitionColumn.digest",
-}
+ADDED_FIELDS: set[str] = set()
 """Fields of descriptors that the previous release lacks. Each waits for the gate, or is found again if dropped."""
 
 

@@ -28,7 +28,6 @@ from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksExport, RocksImport
 from shardforge.storage.space import Measure
 from shardforge.storage.sst.writer import TableWriter
-from shardforge.versions import NEWEST, OLDEST, VersionGate
 from tests.inline import Inline
 
 
@@ -44,8 +43,6 @@ class Pair:
         self.opened: list[Engine] = []
         self.engine = self.open(self.there / "data")
         self.pins = Pins(Inline(), 64 << 10)
-        self.gate = VersionGate()
-        self.gate.version = NEWEST
         self.calls = Counter[str]()
         self.is_lossy = False
         self.spoiled = "none"
@@ -95,7 +92,7 @@ class Pair:
     async def copy(self) -> None:
         """Copy the engine, and see that the copy has the same pairs and that nothing else is left."""
         me: Any = self
-        pulling = Fetch(me, Inline(), SystemClock(), SnapshotCounters(), Pace(1e9), self.gate)
+        pulling = Fetch(me, Inline(), SystemClock(), SnapshotCounters(), Pace(1e9))
         staged = await pulling.state(NodeId(2), ShardId(1), self.pins.pin(self.engine, 0.0, self.export), self)
         assert list(staged.scan(b"", b"\xff")) == list(self.engine.scan(b"", b"\xff"))
         await self.pins.wait_for_removals()
@@ -139,12 +136,6 @@ async def test_a_damaged_file_is_not_taken(pair: Pair, name: str, at: float) -> 
     pair.spoiled, pair.spoiled_at = name, at
     await pair.copy()
     assert pair.calls[METHOD], "pairs have come instead"
-
-
-async def test_files_wait_for_the_version_of_the_cluster(pair: Pair) -> None:
-    pair.gate.version = OLDEST
-    await pair.copy()
-    assert pair.calls.keys() == {METHOD}
 
 
 async def test_files_that_would_fill_the_disk_are_not_pulled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

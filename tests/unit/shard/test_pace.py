@@ -13,7 +13,6 @@ from shardforge.rpc.calls import unpack
 from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.transfer import Pull, SnapshotCounters, pack_piece
 from shardforge.storage.memory import MemoryEngine
-from shardforge.versions import VersionGate
 
 T = TypeVar("T")
 PIECES = 20
@@ -60,7 +59,7 @@ class Still:
 
 async def test_copies_of_several_shards_share_the_rate() -> None:
     still: Any = Still()
-    fetch = Fetch(still, still, still, SnapshotCounters(), Pace(10_000.0), VersionGate())
+    fetch = Fetch(still, still, still, SnapshotCounters(), Pace(10_000.0))
     pulls = (fetch.pull(NodeId(2), ShardId(n), 1, MemoryEngine()) for n in (1, 2, 3))
     await asyncio.gather(*pulls)
     paid_for = still.sent * (PIECES - 1) / PIECES  # nothing comes after the last ones

@@ -18,10 +18,12 @@ def key_of(number: int) -> bytes:
     return b"r" + bytes(8) + number.to_bytes(4)
 
 
-def commit(engine: MemoryEngine, notes: ChangeNotes, keys: list[bytes], at: int, *, may_begin: bool = True) -> None:
+def commit(engine: MemoryEngine, notes: ChangeNotes, keys: list[bytes], at: int, *, is_noted: bool = True) -> None:
     versions = [(key, Timestamp(at), b"row") for key in keys]
-    engine.write([*notes.writes(versions, [], may_begin), *(mvcc.put_version(*version) for version in versions)])
-    notes.written()
+    writes = notes.writes(versions, []) if is_noted else []
+    engine.write([*writes, *(mvcc.put_version(*version) for version in versions)])
+    if is_noted:
+        notes.written()
 
 
 def read(engine: MemoryEngine, notes: ChangeNotes, after: int, moment: int) -> list[Pair]:
@@ -39,8 +41,8 @@ def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None
         numbers = [pick.randrange(3000) for _ in range(pick.choice([0, 1, 1, 1, 3, 12]))]
         keys = [key_of(number) + b"\xff" * (number % 7) for number in numbers]
         if pick.random() < 0.1:  # a batch that is made and not written
-            notes.writes([(key, Timestamp(step), b"") for key in keys * 3], [], True)
-        commit(engine, notes, keys, step - pick.randrange(5), may_begin=step > 10 + 3 * seed)
+            notes.writes([(key, Timestamp(step), b"") for key in keys * 3], [])
+        commit(engine, notes, keys, step - pick.randrange(5), is_noted=step > 10 + 3 * seed)
         if pick.random() < 0.2:
             engine.flush()
         if pick.random() < 0.1:
@@ -78,29 +80,26 @@ def test_the_notes_take_a_bounded_space(monkeypatch: pytest.MonkeyPatch) -> None
 def test_data_of_an_earlier_release_is_read_until_a_backup_is_later_than_all_of_it() -> None:
     engine = MemoryEngine()
     notes = ChangeNotes(engine)
-    commit(engine, notes, [key_of(number) for number in range(5000)], 5, may_begin=False)
+    commit(engine, notes, [key_of(number) for number in range(5000)], 5, is_noted=False)
     assert not list(engine.scan(*mvcc.NOTES))
     assert notes.lacks_floor()
     notes.bound(20)
     assert len(read(engine, notes, 19, 20)) == 5000
     assert read(engine, notes, 20, 21) == []
-    commit(engine, notes, [key_of(7)], 22, may_begin=False)
+    commit(engine, notes, [key_of(7)], 22)
     again = ChangeNotes(engine)
     assert not again.lacks_floor()
     assert len(read(engine, again, 21, 22)) == 2
 
 
 @pytest.mark.parametrize("had_notes", [False, True])
-def test_damage_leaves_no_notes_that_could_fall_behind(monkeypatch: pytest.MonkeyPatch, had_notes: bool) -> None:
-    """Before the cluster's version is raised, an earlier release may apply the next entries."""
-
+def test_notes_that_begin_anew_after_damage_miss_nothing(monkeypatch: pytest.MonkeyPatch, had_notes: bool) -> None:
     def damaged(*_: object) -> None:
         raise DamageError("a block cannot be read")
 
     engine = MemoryEngine()
-    commit(engine, ChangeNotes(engine), [key_of(1)], 4, may_begin=had_notes)
+    commit(engine, ChangeNotes(engine), [key_of(1)], 4, is_noted=had_notes)
     with monkeypatch.context() as patch:
         patch.setattr(MemoryEngine, "get", damaged)
-        commit(engine, ChangeNotes(engine), [key_of(2)], 5, may_begin=False)
-    engine.write([mvcc.put_version(key_of(3), 6, b"row")])
-    assert key_of(3) in [mvcc.key_of(key) for key, _ in read(engine, ChangeNotes(engine), 5, 6)]
+        commit(engine, ChangeNotes(engine), [key_of(2)], 5)
+    assert [mvcc.key_of(key) for key, _ in read(engine, ChangeNotes(engine), 3, 6)] == [key_of(1), key_of(2)]

@@ -1,7 +1,6 @@
 """A data directory that release 0.4.0 left when it was killed opens whole, and its backup is restored whole."""
 
 import asyncio
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -16,7 +15,6 @@ from shardforge.versions import NEWEST
 from tests.e2e.replication.slots import SlotReader
 from tests.golden.releases import FORMAT_2, FORMAT_3, FORMAT_4, ClockOfThatDay, check_answers, unpack, unpacked
 from tests.inprocess import run, running_node, session_of
-from tests.three_nodes import until
 from tests.unit.storage.test_format_3 import check_what_backups_leave_out
 
 MESSAGES = """
@@ -38,26 +36,18 @@ def steps_in_the_slot(node: Node) -> list[tuple[str, ...]]:
         return slot.transaction()
 
 
-async def test_every_object_of_the_data_directory_works_before_and_after_the_raise(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_every_object_of_the_data_directory_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shardforge.node.node.SystemClock", partial(ClockOfThatDay, FORMAT_4))
     config, file = unpacked(FORMAT_4, tmp_path), tmp_path / "data" / "cluster" / "node.toml"
-    as_left = file.read_bytes()
-    async with running_node(replace(config, cluster=replace(config.cluster, hold_version=True))) as node:
+    async with running_node(config) as node:
         await check_every_object(node)
         messages = await run(session_of(node, database="english"), MESSAGES)
         assert "".join(kind for (kind,) in messages) == "BRIUMIC"
         steps = await asyncio.to_thread(steps_in_the_slot, node)
         assert steps == [("I", "1", "made"), ("U", "1", "Changed"), ("I", "2", "another")]
         await asyncio.to_thread(check_what_backups_leave_out, node)
-        status = await node.operations.status()
-        assert (status["cluster_version"], status["nodes"][0]["holds_version"]) == ("0.4", True)
-    assert file.read_bytes() == as_left
-    async with running_node(config) as node:
-        await until(lambda: node.peering.gate.version == NEWEST)
-        assert f"format_version = {int(NEWEST)}\n" in file.read_text(encoding="utf-8")
-        await check_answers(session_of(node), FORMAT_4)
+        assert (await node.operations.status())["cluster_version"] == NEWEST.label
+    assert f"format_version = {int(NEWEST)}\n" in file.read_text(encoding="utf-8")
 
 
 async def test_every_object_of_a_full_and_an_incremental_backup_is_restored(tmp_path: Path) -> None:

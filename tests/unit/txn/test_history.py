@@ -12,13 +12,13 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.node import Node
+from shardforge.shard.calls.messages import ReadPortion
 from shardforge.shard.state.command import Collect
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.txn.feeds import history
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.store import Store
-from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import until
 
@@ -149,7 +149,7 @@ def test_a_state_comes_with_every_change_since() -> None:
     play(scenario)
 
 
-def test_a_page_comes_in_time_where_a_previous_release_reads_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_page_comes_in_time_where_the_notes_leave_out_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "LOOK_BYTES", 5000)
     monkeypatch.setattr(history, "PAIRS_A_TURN", 100)
 
@@ -160,7 +160,7 @@ def test_a_page_comes_in_time_where_a_previous_release_reads_all(monkeypatch: py
         before = await store.protected_timestamps.begin("a", 60)
         await run(session, "UPDATE t SET v = 'y' WHERE id = 999")
         now = await store.protected_timestamps.begin("b", 60)
-        monkeypatch.setattr(store.coordinator.client.host.gate, "version", OLDEST)
+        monkeypatch.setattr(type(store.history), "_call", lambda _, start, end, __: ReadPortion(start, end, 100))
         found, cursor, pages = 0, b"k", 0
         while cursor:
             page = await store.history.page(Wanted(before, now, now), cursor, 1 << 20)

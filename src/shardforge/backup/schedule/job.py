@@ -46,13 +46,12 @@ from shardforge.txn.coordinator import Transaction
 from shardforge.txn.feeds.protected_timestamps import Rows
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 TICK_SECONDS: Final = 1.0
-BACK_UP: Final = Method("backup.now", NOTHING, int, 86400.0, ClusterVersion.V0_5)
+BACK_UP: Final = Method("backup.now", NOTHING, int, 86400.0)
 METRICS: Final = (
     "backup_age_seconds",
     "backup_interval_seconds",
@@ -93,8 +92,6 @@ async def back_up_now(instance: Instance) -> int:
     membership = instance.membership
     if membership is None:
         raise ConsensusError("this node cannot reach a majority at present", hint="Try again in a moment.")
-    if not instance.store.coordinator.client.host.gate.allows(BACK_UP.since):
-        raise QueryError(f"scheduled backups need cluster version {BACK_UP.since.label}", "55000")
     ask = partial(membership.calls.to_controller, BACK_UP, None)
     return await retry(ask, Backoff(0.1, 1.0), instance.clock, when=is_unanswered, seconds=PATIENCE_SECONDS)
 
@@ -147,8 +144,6 @@ class ScheduledBackups:
         """Why no backups are scheduled; empty: they are."""
         if not self._config.destination:
             return "backup.destination is not set"
-        if not self._store.host.gate.allows(ClusterVersion.V0_5):
-            return f"scheduled backups need cluster version {ClusterVersion.V0_5.label}"
         return "a standby makes no backups" if self._is_standby() else ""
 
     def _is_standby(self) -> bool:

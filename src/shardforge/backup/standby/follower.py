@@ -34,14 +34,13 @@ from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 LOOK_SECONDS: Final = 1.0
 """How often the follower looks at the record, and on a standby at the place."""
-FORGET: Final = Method("standby.forget", NOTHING, NOTHING, since=ClusterVersion.V0_5)
+FORGET: Final = Method("standby.forget", NOTHING, NOTHING)
 """Has a process give up the numbers that it reserved before its cluster was a standby."""
 
 _Orders = tuple[str, str, bool, int]

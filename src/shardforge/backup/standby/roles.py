@@ -22,7 +22,6 @@ from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.session.cluster.system_settings import change_role, change_settings, read_settings
 from shardforge.txn.coordinator import Transaction
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -39,13 +38,9 @@ class Roles:
     """The commands of `shardforge standby`, at any process. They raise DatabaseError."""
 
     def __init__(self, instance: Instance, open_place: OpenFollowed) -> None:
-        """Raises: 55000 while the cluster has a node that would not know its role."""
         self._instance = instance
         self._coordinator = instance.store.coordinator
         self._open = open_place
-        if not self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
-            hint = "Upgrade all nodes first."
-            raise QueryError(f"a standby needs cluster version {ClusterVersion.V0_5.label}", "55000", hint=hint)
 
     # ---- follow ----------------------------------------------------------------------------------
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -30,7 +29,6 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Snapshot
-from shardforge.versions import ClusterVersion
 
 VERIFY_SECONDS = 300.0
 TAKE_SECONDS = 240.0
@@ -61,11 +59,9 @@ VERIFY = Method("verify", ShardId, dict[str, Any], VERIFY_SECONDS)
 """Asks the controller, through any other, for the comparison of one shard's replicas."""
 COMPARE = Method("verify.led", ShardId, dict[str, Any], VERIFY_SECONDS)
 """Asks a shard's leader for it."""
-WATCH = Method("digest.watch", Watch, NOTHING, 2.0)
+WATCH = Method("digest.watch-blocks", Watch, NOTHING, 2.0)
 """Asks a node to keep a shard's state at an entry to come; refused when that entry is applied already."""
-WATCH_BLOCKS = Method("digest.watch-blocks", Watch, NOTHING, 2.0, ClusterVersion.V0_5)
-"""Asks the same, for the digest that can be computed from blocks."""
-PREPARE = Method("digest.prepare", ShardId, NOTHING, 5.0, ClusterVersion.V0_5)
+PREPARE = Method("digest.prepare", ShardId, NOTHING, 5.0)
 """Asks a node to flush a shard's engine, so that the checkpoint at the entry holds the next one up only briefly."""
 TAKE = Method("digest.take", Watch, Digest, TAKE_SECONDS)
 """Asks for the digest of the state that was kept."""
@@ -74,9 +70,8 @@ TAKE = Method("digest.take", Watch, Digest, TAKE_SECONDS)
 class _Kept:
     """A state that is to be digested; one a shard."""
 
-    def __init__(self, index: int, *, is_old: bool) -> None:
+    def __init__(self, index: int) -> None:
         self.index = index
-        self.is_old = is_old
         self.in_worker: asyncio.Task[Summary | None] | None = None
         self.state: asyncio.Future[Snapshot] = asyncio.get_running_loop().create_future()
 
@@ -109,8 +104,7 @@ class Verification:
         calls.serve(VERIFY, self._on_verify)
         calls.answer(COMPARE, self._led)
         calls.answer(PREPARE, self._prepare)
-        calls.answer(WATCH, partial(self._watch, is_old=True))
-        calls.answer(WATCH_BLOCKS, partial(self._watch, is_old=False))
+        calls.answer(WATCH, self._watch)
         calls.answer(TAKE, self._take)
 
     # ---- asked of this node ----------------------------------------------------------------------
@@ -142,16 +136,16 @@ class Verification:
         if replica is not None and workers is not None and is_for_worker(replica.machine, workers):
             await flush_ahead(replica.machine, self._blocking)
 
-    async def _watch(self, wanted: Watch, *, is_old: bool) -> None:
+    async def _watch(self, wanted: Watch) -> None:
         replica = self._host.find(wanted.shard)
         if replica is None or replica.failure is not None:
             raise StorageError(f"shard {wanted.shard} is not whole on node {self._host.node}")
-        kept = _Kept(wanted.index, is_old=is_old)
+        kept = _Kept(wanted.index)
 
         def keep() -> None:
             if not kept.state.done():
                 kept.state.set_result(replica.machine.engine.snapshot())
-                workers = None if is_old else self._workers()
+                workers = self._workers()
                 if workers is not None and is_for_worker(replica.machine, workers):
                     kept.in_worker = begin_in_worker(replica.machine, workers)
 
@@ -174,7 +168,7 @@ class Verification:
         try:
             async with asyncio.timeout(ARRIVE_SECONDS):
                 state = await asyncio.shield(kept.state)
-            return Digest(*await digest_of(state, kept.in_worker, self._blocking, is_old=kept.is_old))
+            return Digest(*await digest_of(state, kept.in_worker, self._blocking))
         except TimeoutError as error:
             message = f"node {self._host.node} has not applied entry {wanted.index}"
             raise ConsensusError(message) from error
@@ -187,14 +181,11 @@ class Verification:
         nodes = sorted(nodes_of(replica.group.members))
         wanted = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
-        watch = WATCH
-        if self._host.gate.allows(WATCH_BLOCKS.since):
-            watch = WATCH_BLOCKS
-            prepared = [self._calls.to(node, PREPARE, replica.id) for node in nodes]
-            await asyncio.gather(*map(_outcome, prepared))
+        prepared = [self._calls.to(node, PREPARE, replica.id) for node in nodes]
+        await asyncio.gather(*map(_outcome, prepared))
         for ahead in AHEAD:
             wanted = Watch(replica.id, replica.group.last_index + ahead)
-            asked = [self._calls.to(node, watch, wanted) for node in nodes]
+            asked = [self._calls.to(node, WATCH, wanted) for node in nodes]
             answers = await asyncio.gather(*map(_outcome, asked))
             failed = {node: one for node, one in zip(nodes, answers, strict=True) if isinstance(one, DatabaseError)}
             if not any(error.sqlstate == "55000" for error in failed.values()):

@@ -7,11 +7,8 @@ The thread also takes over where the worker fails, so that the replica's own eng
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
-from collections.abc import Sequence
 from functools import partial
-from typing import Protocol
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Blocking
@@ -20,7 +17,7 @@ from shardforge.shard.replica.machine import StateMachine
 from shardforge.sql.bulk.messages import DigestRequest
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage.digest import Digester, Summary, replicated
-from shardforge.storage.engine import Pair, Snapshot
+from shardforge.storage.engine import Snapshot
 from shardforge.storage.files import off_loop
 
 STRETCH_BYTES = 1 << 20
@@ -37,34 +34,9 @@ _START, _END = b"", b"\xff"
 log = logging.getLogger("shardforge.cluster")
 
 
-class TakesPairs(Protocol):
-    """One way to digest pairs."""
-
-    def add(self, pairs: Sequence[Pair]) -> None: ...
-    def summary(self) -> Summary: ...
-
-
-class PairDigester:
-    """The digest that nodes of release 0.4 compute: a BLAKE2b of each pair with its lengths."""
-
-    def __init__(self) -> None:
-        self._hashed = hashlib.blake2b(digest_size=16)
-        self._pairs = self._size = 0
-
-    def add(self, pairs: Sequence[Pair]) -> None:
-        """Take some pairs."""
-        for key, value in pairs:
-            self._hashed.update(len(key).to_bytes(4) + len(value).to_bytes(4) + key + value)
-            self._size += len(key) + len(value)
-        self._pairs += len(pairs)
-
-    def summary(self) -> Summary:
-        """The summary of all pairs so far."""
-        return Summary(self._hashed.hexdigest(), self._pairs, self._size)
-
-
-async def on_threads(state: Snapshot, digester: TakesPairs, blocking: Blocking) -> Summary:
+async def on_threads(state: Snapshot, blocking: Blocking) -> Summary:
     """Digest the pairs of a state, a stretch at a time."""
+    digester = Digester()
 
     def stretch(start: bytes) -> bytes | None:
         """Take in the pairs from `start` on. Return where to go on, or None at the end."""
@@ -133,9 +105,7 @@ async def _in_worker(
         return None
 
 
-async def digest_of(
-    state: Snapshot, in_worker: asyncio.Task[Summary | None] | None, blocking: Blocking, *, is_old: bool
-) -> Summary:
-    """The summary of a state, which a worker may be digesting. `is_old` asks for the digest of release 0.4."""
+async def digest_of(state: Snapshot, in_worker: asyncio.Task[Summary | None] | None, blocking: Blocking) -> Summary:
+    """The summary of a state, which a worker may be digesting."""
     found = None if in_worker is None else await in_worker
-    return found or await on_threads(state, PairDigester() if is_old else Digester(), blocking)
+    return found or await on_threads(state, blocking)

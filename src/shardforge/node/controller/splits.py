@@ -24,7 +24,6 @@ from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.shard.host.rest import Lull
 from shardforge.storage.open_files import no_room
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -46,7 +45,7 @@ FIRST_BUSY_TICKS = 15
 AHEAD_AGAIN_SECONDS = 60.0
 """How long a restore goes on without such cuts after one has failed. Each attempt may hold it up for seconds."""
 
-ANNOUNCE = Method("shard.announce", list[tuple[bytes, int]], NOTHING, CUT.seconds, ClusterVersion.V0_5)
+ANNOUNCE = Method("shard.announce", list[tuple[bytes, int]], NOTHING, CUT.seconds)
 """Rows are about to come. See `before_filling`."""
 
 log = logging.getLogger("shardforge.cluster")

@@ -31,7 +31,8 @@ class MemberRows:
         """All members, those that have left included, and the cluster's version."""
         rows, versions = await self._stored.read(MEMBERS_START, VERSION_ROW)
         members = [decode_member(value) for value in rows]
-        version = unpack(versions[0], ClusterVersion) if versions else OLDEST
+        stored = unpack(versions[0], int) if versions else OLDEST
+        version = ClusterVersion(max(stored, OLDEST))  # the row of an outdated cluster has an older one
         return [like_its_machine(member, members) for member in members], version
 
     async def put(self, members: Sequence[Member], version: ClusterVersion | None = None) -> None:

@@ -101,7 +101,7 @@ class Claimant:
             await self.check(seeds=False)  # the only voter would serve at once, and nobody could refuse it
         if self.resume() or not self._record.settled:
             return self._claims.holds
-        if self._home == self._peering.address() or not self._peering.gate.allows(INQUIRE.since):
+        if self._home == self._peering.address():
             await self._look_at_home()
         else:
             testimonies = await self._look_round()
@@ -209,7 +209,7 @@ class Claimant:
         """Ask the members without a connection to this process, and perhaps the seeds, whether it is superseded."""
         network, nodes = self._peering.network, self._peering.book.nodes
         addresses = {address for node, address in nodes if node != self._node and not network.is_clear(node)}
-        if addresses and self._peering.gate.allows(INQUIRE.since):
+        if addresses:
             testimonies = await self._inquire(addresses.union(self._seeds) if seeds else addresses)
             await self._stop_if(objection(self._node, self._claims.own, testimonies.values()))
 

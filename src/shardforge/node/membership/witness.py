@@ -14,9 +14,8 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.discovery import WHO
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.shard.host.host import Host
-from shardforge.versions import ClusterVersion
 
-INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2, since=ClusterVersion.V0_5)
+INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2)
 """It is called by address, because neither side need hold its id."""
 
 

@@ -9,7 +9,7 @@ from shardforge.shard.calls.messages import Call, Portion
 class ReadChangedPortion(Call[Portion], frozen=True, tag=57):
     """Like `ReadPortion`, but it may leave out the keys that have no version with after < timestamp <= until.
 
-    The span has versions or remembered deletions. The caller has closed `until`. Since version 0.5.
+    The span has versions or remembered deletions. The caller has closed `until`.
     """
 
     start: bytes

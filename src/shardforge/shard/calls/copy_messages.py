@@ -1,4 +1,4 @@
-"""The calls by which a process learns that it may read a copy on its machine. They wait for the version 0.5."""
+"""The calls by which a process learns that it may read a copy on its machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls by which a statement gets many locks in one step. They wait for the cluster's version 0.5."""
+"""The calls by which a statement gets many locks in one step."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ class Found(Answer, frozen=True, tag=103):
 
     versions: Sequence[Entry]
     unused: int = 0
-    """Release 0.4.0 needs this field, and takes 0 for the absence of a read index."""
+    """Release 0.5.0 still sends this field, so no other one can take its place."""
 
 
 class ScanSpans(Call["Scanned"], frozen=True, tag=2):
@@ -300,14 +300,6 @@ class LockRow(TxnCall["Granted"], frozen=True, tag=8):
     began_us: int
 
 
-class LockFree(TxnCall["Granted"], frozen=True, tag=9):
-    """Locks those of the rows that need no waiting."""
-
-    step: int
-    keys: Sequence[bytes]
-    strength: LockStrength
-
-
 class Granted(Answer, frozen=True, tag=110):
     """For each key, whether it is locked, and its newest version. None: only `LockRow` can tell."""
 
@@ -381,7 +373,7 @@ class Prewrite(TxnCall["Done | Prewritten"], frozen=True, tag=12):
     allocates: bool = False
     """Whether it wants `Prewritten`."""
     rewrites: bool = False
-    """Whether the transaction may have deleted keys and written them again. Release 0.4.0 ignores the field."""
+    """Whether the transaction may have deleted keys and written them again."""
 
 
 class Prewritten(Answer, frozen=True, tag=125):
@@ -468,7 +460,7 @@ class ChangeRow(TxnCall["ChangeAnswer"], frozen=True, tag=60):
     confirmed: Sequence[TxnId]
     """Earlier changes whose answers the sender has got."""
     began_us: int | None = None
-    """When its transaction began. None: the change must not wait for a lock. Senders of release 0.4 leave it out."""
+    """When its transaction began. None: the change must not wait for a lock."""
     timeout_ms: int = 0
     """Its `lock_timeout`. After the refusals 55P03 and 40P01, the change counts as declined."""
 
@@ -556,7 +548,7 @@ class Allocate(Call["News"], frozen=True, tag=30):
     """The newest segment of the caller's timeline."""
     unused_node: int = 0
     unused_shards: Sequence[tuple[int, int]] = ()
-    """By these two fields, release 0.4.0 asks for read indexes. It does without them."""
+    """Release 0.5.0 still sends these two fields, so no others can take their places."""
 
 
 class Reserve(Call["News"], frozen=True, tag=31):

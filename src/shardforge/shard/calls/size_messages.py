@@ -1,4 +1,4 @@
-"""The call by which the size functions of SQL ask a shard. It waits for `ClusterVersion.V0_5`."""
+"""The call by which the size functions of SQL ask a shard."""
 
 from __future__ import annotations
 

@@ -135,7 +135,7 @@ class Host:
             options,
             self.counters,
             self.peers,
-            Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate), self.gate),
+            Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate)),
             randomness,
             self._failed,
             self._changed,
@@ -148,7 +148,6 @@ class Host:
             self.turns,
             self.sleep,
             self.surroundings,
-            self.gate,
         )
         network.on_lost(self._on_lost)
         States(network, clock, self.find, self.snapshots)

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
 from shardforge.shard.state.command import Age, Outcome
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
@@ -48,7 +47,7 @@ class DirtWatch:
         leader = self._leader
         dirt, applied = leader.machine.dirt, leader.machine.applied
         is_idle, self._applied = self._applied == applied, applied
-        if self._ordered or not leader.open or not leader.host.gate.allows(ClusterVersion.V0_5):
+        if self._ordered or not leader.open:
             return False
         if not (dirt.is_wide or (self._older_is_wide and dirt.older)):
             return False

@@ -21,7 +21,6 @@ from shardforge.shard.calls.lock_messages import LockEach, LockRun
 from shardforge.shard.calls.messages import (
     Answer,
     Call,
-    LockFree,
     MovedError,
     OnePhaseCommit,
     Prewrite,
@@ -158,7 +157,7 @@ def _encoded(outcome: Answer | DatabaseError) -> bytes | DatabaseError:
 
 def _requests_in(call: Call[Answer]) -> int:
     """The keys that the shard's load counts. Those that no other node has sent count as the leader's own."""
-    if type(call) is ReadKeys or type(call) is LockFree or type(call) is LockRun:
+    if type(call) is ReadKeys or type(call) is LockRun:
         return len(call.keys)
     if type(call) is LockEach:
         return sum([len(keys) for _, keys in call.parts])

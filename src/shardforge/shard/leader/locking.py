@@ -21,7 +21,6 @@ from shardforge.shard.calls.messages import (
     DONE,
     Done,
     Granted,
-    LockFree,
     LockNext,
     LockRow,
     LockSpans,
@@ -105,12 +104,6 @@ def _at_step(leader: Leader, txn: TxnId, step: int) -> Holder:
     holder.step = step
     leader.end_wait(txn)
     return holder
-
-
-def lock_free(leader: Leader, call: LockFree) -> Granted:
-    """Lock the rows that are free, for a cluster whose version lacks `LockEach`."""
-    offers = _Offers(leader, _at_step(leader, call.txn, call.step))
-    return Granted(leader.lock_epoch, offers.take_all(call.keys, PLAIN[call.strength]))
 
 
 def lock_each(leader: Leader, call: LockEach) -> GrantedEach:

@@ -33,7 +33,6 @@ from shardforge.shard.oracle.authority import Authority
 from shardforge.shard.state.command import Age, Miss, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.versions import ClusterVersion
 
 ANSWER_SECONDS: Final = 1.0
 FORMER_LEADER_SECONDS: Final = 0.2
@@ -98,7 +97,7 @@ async def begin_tenure(
 
 async def _take_office(leader: Leader, client: ShardClient, authority: Authority, attempt: int) -> None:
     replica = leader.replica
-    if leader.host.gate.allows(ClusterVersion.V0_5) and _is_new(leader):
+    if _is_new(leader):
         leader.defer(Age(0, clean=True), lambda _: None)  # if it is lost, a sweep finds out that the shard is clean
     # Whatever an earlier tenure of this replica has proposed comes before this entry.
     if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:

@@ -104,7 +104,6 @@ class Leaders:
             messages.Close.answered_by(reads.close),
             messages.Describe.answered_by(reads.describe),
             messages.LockRow.answered_by(locking.lock_row),
-            messages.LockFree.answered_by(locking.lock_free),
             lock_messages.LockEach.answered_by(locking.lock_each),
             lock_messages.LockRun.answered_by(locking.lock_run),
             messages.LockNext.answered_by(locking.lock_next),

@@ -18,7 +18,6 @@ from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
 from shardforge.shard.transport.peers import Peers
 from shardforge.storage.newest_cache import CacheMemory
-from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
     from shardforge.shard.disk.files import Forked
@@ -91,4 +90,3 @@ class ReplicaContext(NamedTuple):
     turns: Turns
     sleep: Sleep
     surroundings: Surroundings
-    gate: VersionGate

@@ -38,7 +38,6 @@ from shardforge.storage.engine import Engine, Write
 from shardforge.storage.file_sets import Export
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
-from shardforge.versions import ClusterVersion
 
 STEP_BYTES = 4 << 20
 """This many bytes are written to the engine at once."""
@@ -106,7 +105,6 @@ class StateMachine:
         """The next entry is applied only when these are done."""
         self.engine, self.log = opened
         self.notes = ChangeNotes(self.engine)
-        self._gate = context.gate
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
         """Whether the shard refuses writes, because it is about to be merged into its neighbour."""
@@ -270,8 +268,7 @@ class StateMachine:
     def _batch(self, application: Application, index: int) -> list[Write]:
         """Return the finished batch, with the note of its changed keys."""
         writes = application.finish(index)
-        may_begin = self.notes.has_begun or self._gate.allows(ClusterVersion.V0_5)
-        for write in self.notes.writes(application.versions, application.stretches, may_begin):
+        for write in self.notes.writes(application.versions, application.stretches):
             writes.insert(1, write)  # before any large value, as `finish` explains
         return writes
 

@@ -21,7 +21,6 @@ from shardforge.shard.sharing.loans import Loans
 from shardforge.shard.sharing.mirrors import Mirroring, Mirrors
 from shardforge.shard.sharing.read_indexes import ReadIndexes
 from shardforge.shard.sharing.snapshots import SnapshotSource
-from shardforge.versions import ClusterVersion
 
 OWN_MISSES: Final = 2
 """A process reads its own follower from its second read of the shard on."""
@@ -39,7 +38,6 @@ class Copies:
         self._leaders = leaders
         self._authority = authority
         self._client = client
-        self._gate = client.host.gate
         self._clock = clock
         self._machine = machine = None if mirroring is None else mirroring.machine
         self._snapshots = SnapshotSource(client, oracle, clock, machine)
@@ -58,11 +56,6 @@ class Copies:
         leaders.handle(AskSnapshot.answered_by(self._on_snapshot))
 
     # ---- snapshots -------------------------------------------------------------------------------
-
-    @property
-    def are_known(self) -> bool:
-        """Whether all nodes know the calls for copies. Until then, each snapshot is allocated."""
-        return self._gate.allows(ClusterVersion.V0_5)
 
     def try_snapshot(self) -> Timestamp:
         """Return a timestamp that no acknowledged commit exceeds, or 0 if that takes a message."""
@@ -117,7 +110,7 @@ class Copies:
     def _on_miss(self, shard: Shard) -> None:
         """Count a read that has found no copy, and open one if such reads are frequent."""
         shard.misses += 1
-        if shard.misses < OWN_MISSES or not shard.tenure or shard.retired or not self.are_known:
+        if shard.misses < OWN_MISSES or not shard.tenure or shard.retired:
             return
         if self._indexes.own_copy(shard) is not None:
             self._snapshots.follow(shard)

@@ -21,11 +21,10 @@ from shardforge.shard.leader.service import Leaders
 from shardforge.shard.locks.pending import PendingCommit, PendingWatcher
 from shardforge.shard.replica.machine import WriteWatcher
 from shardforge.shard.replica.replica import Replica
-from shardforge.versions import ClusterVersion
 
-LEND: Final = Method("copies.lend", tuple[ShardId, int, int], Lent, 2.0, ClusterVersion.V0_5)
+LEND: Final = Method("copies.lend", tuple[ShardId, int, int], Lent, 2.0)
 """Asks for a replica of a shard in an epoch. The last number is the tenure in which it has to lead, or 0."""
-KEEP: Final = Method("copies.keep", ShardId, NOTHING, 1.0, ClusterVersion.V0_5)
+KEEP: Final = Method("copies.keep", ShardId, NOTHING, 1.0)
 """Says that a mirror of a shard is still open."""
 LOAN_SECONDS: Final = 10
 """A loan ends this long after the last word of its readers."""

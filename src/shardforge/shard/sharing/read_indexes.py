@@ -21,7 +21,6 @@ from shardforge.shard.copies.copy import Copy, OwnCopy
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.replica.machine import StateMachine
 from shardforge.shard.sharing.rounds import Rounds
-from shardforge.versions import ClusterVersion
 
 APPLY_SECONDS: Final = 0.02
 """How long readers wait for a follower to apply an entry. It may have to sync its log first."""
@@ -30,9 +29,9 @@ OWNER_SECONDS: Final = 0.1
 AVOIDED_NS: Final = 1_000_000_000
 """After a wait in vain, the readers of a copy call the leader at once for this long."""
 
-READ_INDEX: Final = Method("copies.read_index", tuple[bytes, int, int], ReadIndex, OWNER_SECONDS, ClusterVersion.V0_5)
+READ_INDEX: Final = Method("copies.read_index", tuple[bytes, int, int], ReadIndex, OWNER_SECONDS)
 """Asks an owner for a read index that it has applied. It names the shard's first key, the tenure and the timestamp."""
-APPLIED: Final = Method("copies.applied", tuple[int, int], NOTHING, OWNER_SECONDS, ClusterVersion.V0_5)
+APPLIED: Final = Method("copies.applied", tuple[int, int], NOTHING, OWNER_SECONDS)
 """Asks an owner to answer when its replica of a shard has applied an entry."""
 
 

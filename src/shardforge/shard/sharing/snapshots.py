@@ -26,9 +26,8 @@ from shardforge.shard.sharing.machine import Machine
 from shardforge.shard.sharing.rounds import Rounds
 from shardforge.shard.state.descriptor import META_START
 from shardforge.shard.transport.wire import decode, decoder_of, encode
-from shardforge.versions import ClusterVersion
 
-SNAPSHOT: Final = Method("copies.snapshot", list[CopyName], SnapshotTime, 0.1, ClusterVersion.V0_5)
+SNAPSHOT: Final = Method("copies.snapshot", list[CopyName], SnapshotTime, 0.1)
 """Asks the machine's first process to ask the controller."""
 COMPANY_NS: Final = 5_000_000
 """A process asks by way of the first one if another has asked within this time. A lone client saves that step."""

@@ -30,7 +30,6 @@ from shardforge.shard.snapshot.transfer import (
 from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import Import, ListedFile
 from shardforge.storage.files import off_loop
-from shardforge.versions import ClusterVersion, VersionGate
 
 T = TypeVar("T")
 
@@ -76,13 +75,7 @@ class Fetch:
     """Pulls snapshots for the replicas of one node."""
 
     def __init__(
-        self,
-        network: Network,
-        blocking: Blocking,
-        clock: Clock,
-        counters: SnapshotCounters,
-        pace: Pace,
-        gate: VersionGate,
+        self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: Pace
     ) -> None:
         """All its snapshots share the `pace`."""
         self._pace = pace
@@ -90,7 +83,6 @@ class Fetch:
         self._network = network
         self._blocking = blocking
         self._clock = clock
-        self._gate = gate
 
     async def state(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine:
         """Return a staged engine with the state that `node` keeps as `pin`, or a later one. Raises DatabaseError."""
@@ -120,8 +112,6 @@ class Fetch:
 
     async def _from_files(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine | None:
         """Return None where pairs have to be pulled instead."""
-        if not self._gate.allows(ClusterVersion.V0_5):
-            return None
         whole = pack(PullFiles(shard, pin, staging.kind))
         files = await self._ask(node, LIST_FILES, whole, lambda answer: unpack(answer, list[ListedFile]))
         if not files:

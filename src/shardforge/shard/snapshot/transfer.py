@@ -8,7 +8,7 @@
     remove the checkpoint    <-- taken -----------  open the files, and hand the message to the core
 
 The checkpoint is made on a thread, so its state may be later than the pinned one. Where files cannot be had, the
-follower pulls the pinned state as pairs in key order, which every release and every kind of engine takes.
+follower pulls the pinned state as pairs in key order, which every kind of engine takes.
 A pull without an answer is repeated from the same place. The follower sets the pace: one piece is under way at a time.
 What nobody pulls is let go, and the follower is asked where it stands: its announcement, or its answer, may be lost.
 """
@@ -30,7 +30,7 @@ METHOD = "snapshot"
 LIST_FILES = "snapshot.files"
 FILE_PIECE = "snapshot.file-piece"
 TAKEN = "snapshot.taken"
-"""The calls by which files are pulled. They wait for `ClusterVersion.V0_5`."""
+"""The calls by which files are pulled."""
 PRESENT = "present-state"
 """The call by which a node has another one pin the present state of its replica of a shard; the answer names it."""
 PIECE_BYTES = 1 << 20

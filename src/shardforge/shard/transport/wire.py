@@ -27,7 +27,7 @@ METHOD: Final = "shard"
 AnyCall: TypeAlias = (
     m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
     | m.LandmarksIn | m.PairsIn | m.ReadPortion | ReadChangedPortion | m.Measure | m.Close | m.Describe
-    | m.LockRow | m.LockFree | LockEach | LockRun | m.LockNext | m.LockSpans | m.Unlock | Withdraw
+    | m.LockRow | LockEach | LockRun | m.LockNext | m.LockSpans | m.Unlock | Withdraw
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
     | m.Stream | m.UndoPrewrite | m.Order | Pull | AskReadIndex | AskSnapshot | AskTally

@@ -26,7 +26,7 @@ _Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 
 
 class Blocks(msgspec.Struct, frozen=True):
-    """The rows of a stretch of keys at a timestamp. Since version 0.5."""
+    """The rows of a stretch of keys at a timestamp."""
 
     at: Annotated[int, msgspec.Meta(ge=0, le=INFINITY)]
     backups: list[list[memoryview]]

@@ -10,7 +10,7 @@
     s dropped <storage id>                               stored rows that nothing names any more
 
 Fields are msgpack maps by name, so a field added later, with a default, reads from older rows.
-The mark names the first release that reads the row rightly. Earlier ones refuse the row, and so a backup that has it.
+The mark names a release that reads the row rightly. Earlier ones refuse the row, and so a backup that has it.
 Rows of 0.4.0 and earlier releases may lack the mark.
 """
 
@@ -39,7 +39,6 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
-from shardforge.sql.catalog.sharing.new_features import new_feature
 from shardforge.sql.catalog.snapshot import Descriptor
 
 _TAGS: Final[dict[type, bytes]] = {
@@ -170,8 +169,7 @@ def decode_int(data: bytes) -> int:
 
 def encode_row(database_id: int, descriptor: Descriptor) -> bytes:
     """The stored form of a descriptor; `database_id` is 0 for databases and roles."""
-    mark = _NEEDS_0_5 if new_feature(descriptor) else _NEEDS_0_4
-    return mark + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
+    return _NEEDS_0_5 + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
 
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:

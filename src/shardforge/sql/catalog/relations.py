@@ -52,7 +52,7 @@ class Activity(NamedTuple):
 
 
 class Details(NamedTuple):
-    """What processes of the release before do not tell of a session."""
+    """The facts about a session that are asked for apart from its activity."""
 
     holder: int | None = None
     """The number of its transaction, if that holds old row versions back."""

@@ -34,7 +34,6 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
     CatalogSnapshot,
@@ -54,7 +53,6 @@ from shardforge.sql.ddl.object_locks import (
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import StoredRelation
@@ -143,11 +141,6 @@ class Ddl:
         if role is None:
             raise QueryError(f'role "{name}" does not exist', "42704")
         return role
-
-    @property
-    def gate(self) -> VersionGate:
-        """The cluster's version."""
-        return self.store.coordinator.client.host.gate
 
     def notice(self, message: str, sqlstate: str = "00000", *, detail: str = "") -> None:
         """A NOTICE to the client."""
@@ -338,8 +331,6 @@ class Ddl:
             key = codec.descriptor_key(change.kind, change.database_id, change.id)
             old = self.current(change)
             new = change.descriptor
-            if new is not None:
-                require_version(self.gate, new)
             writes[key] = None if new is None else codec.encode_row(change.database_id, new)
             before = set() if old is None else set(names_of(change.database_id, old))
             after = set() if new is None else set(names_of(change.database_id, new))

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -42,7 +41,6 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
     changes = []
     for one in found:
         new = numbers.descriptor(one)
-        require_version(ddl.gate, new)
         changes.append(Change(KIND_OF[type(new)], database.id, new.id, new))
         if isinstance(one, Table) and isinstance(new, Table):
             await _copy_rows(ddl, one, new, numbers)

@@ -24,7 +24,6 @@ from shardforge.sql.statistics.landmarks import landmarks_of
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.store import Store
-from shardforge.versions import ClusterVersion
 
 _ROUGH_ROWS: Final = 600
 """The size of the sample for a rough count."""
@@ -54,7 +53,7 @@ class Finding(NamedTuple):
     statistics: TableStatistics | None = None
 
 
-EXAMINE: Final = Method("statistics.examine", Order, Finding, seconds=300.0, since=ClusterVersion.V0_5)
+EXAMINE: Final = Method("statistics.examine", Order, Finding, seconds=300.0)
 
 
 class Examiner:
@@ -78,7 +77,7 @@ class Examiner:
         """Have a table examined; see `Order`. Raises DatabaseError, also if the table changes before that begins."""
         membership, further = self._store.membership, self._further()
         helpers = sorted(incarnation for incarnation, node in membership.roster.items() if node in further)
-        if not helpers or not membership.calls.are_understood(EXAMINE):
+        if not helpers:
             return await self._examine_here(database_id, table, changed, only)
         order = Order(database_id, table.id, table.version, self._catalog.position, changed, only)
         try:

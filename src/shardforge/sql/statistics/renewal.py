@@ -48,7 +48,6 @@ from shardforge.sql.statistics.reports import Reports
 from shardforge.sql.statistics.sampling import Sample, Sampler
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.store import Store
-from shardforge.versions import ClusterVersion
 
 ROUND_SECONDS: Final = 0.25
 """The time between two ticks. A table that nobody has written to for so long is at rest."""
@@ -79,7 +78,7 @@ class TableActivity(NamedTuple):
 
 
 ACTIVITY: Final = Method("statistics.activity", NOTHING, dict[int, TableActivity])
-ACTIVITY_OF: Final = Method("statistics.activity_of", list[int], dict[int, TableActivity], since=ClusterVersion.V0_5)
+ACTIVITY_OF: Final = Method("statistics.activity_of", list[int], dict[int, TableActivity])
 ANALYZING: Final = Method("statistics.analyzing", tuple[int, int], list[bytes])
 """An ANALYZE of a table begins. Gives the landmarks of its changes."""
 

@@ -24,7 +24,6 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps, keeps
-from shardforge.versions import ClusterVersion
 
 PAIRS_A_TURN: Final = 1000
 """About a millisecond of the event loop."""
@@ -144,7 +143,7 @@ class History:
 
     def _call(self, start: bytes, end: bytes, wanted: Wanted) -> ReadPortion | ReadChangedPortion:
         after = min(wanted.after, wanted.since)
-        if after and self._coordinator.client.host.gate.allows(ClusterVersion.V0_5):
+        if after:
             return ReadChangedPortion(start, end, PAIRS_A_TURN, after, min(wanted.until, self._applied))
         return ReadPortion(start, end, PAIRS_A_TURN)
 

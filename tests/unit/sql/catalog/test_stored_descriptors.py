@@ -1,4 +1,4 @@
-"""Every descriptor is stored with the mark that keeps releases before 0.4.0 from misreading it."""
+"""Every descriptor is stored with the mark that keeps releases before 0.5.0 from misreading it."""
 
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.stored_rows import stored_rows
@@ -20,9 +20,9 @@ async def test_every_row_has_the_mark_and_is_read_with_and_without_it() -> None:
             await run(session, "ROLLBACK")
     assert len(rows) > len(stored) > 0
     for row in rows:
-        assert row.startswith(b"4")
+        assert row.startswith(b"5")
         assert codec.encode_row(*codec.decode_row(row)) == row
-        assert codec.decode_row(row[1:]) == codec.decode_row(row)
+        assert codec.decode_row(row[1:]) == codec.decode_row(b"4" + row[1:]) == codec.decode_row(row)
 
 
 async def test_the_former_version_of_an_extension_may_still_be_named() -> None:

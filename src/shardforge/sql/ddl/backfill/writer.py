@@ -19,7 +19,6 @@ from shardforge.sql.bulk.messages import MadeFile, Sorted, Twice
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.sharing.new_features import require_version
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.bulk.ingest import ingest
@@ -46,7 +45,6 @@ class BulkWriter:
 
     def __init__(self, ddl: Ddl, marker: codec.Dropped, batch: int = BATCH, *, inside: bool = False) -> None:
         """`inside`: every batch goes into the DDL's own transaction (`Ddl.writes_inside`)."""
-        require_version(ddl.gate, marker.table)  # the marker is committed before the definition
         self._ddl = ddl
         self._marker = marker
         self._batch = batch

@@ -67,7 +67,7 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
     new = replace(table, options=kept(options))
     if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
         new = replace(new, sharding=sharding)
-        new = replace(new, indexes=tuple(with_placement(ddl, new, index) for index in new.indexes))
+        new = replace(new, indexes=tuple(with_placement(new, index) for index in new.indexes))
         return await rewrite(ddl, table, new, copied_columns(table, new))
     return await ddl.revise(new)
 

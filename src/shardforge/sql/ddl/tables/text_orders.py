@@ -18,7 +18,6 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
 from shardforge.sql.types.collation.values import names_in
-from shardforge.versions import ClusterVersion
 
 
 def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
@@ -82,18 +81,14 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     if not index.name:
         return index
     columns = tuple(with_order(ddl, table, part, index.method) for part in index.columns)
-    made = with_placement(ddl, table, replace(index, columns=columns, computed_by=None))
+    made = with_placement(table, replace(index, columns=columns, computed_by=None))
     orders = computing_orders(ddl, table, made)
     return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
 
 
-def with_placement(ddl: Ddl, table: Table, index: Index) -> Index:
+def with_placement(table: Table, index: Index) -> Index:
     """An index whose new entries are `scattered` if texts that it takes for equal may be different shard keys."""
-    index = replace(index, scattered=False)
-    if not is_misplaced(table, index):
-        return index
-    # Amid an upgrade only a unique index is refused for it. Others may lie as the previous release places them.
-    return replace(index, scattered=index.unique or ddl.gate.allows(ClusterVersion.V0_5))
+    return replace(index, scattered=is_misplaced(table, replace(index, scattered=False)))
 
 
 def first_text_order(ddl: Ddl, collations: Iterable[str]) -> str | None:

@@ -17,7 +17,6 @@ from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
 from shardforge.telemetry.counters import Sample
-from shardforge.versions import ClusterVersion
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""
@@ -124,7 +123,7 @@ async def _receiving(instance: Instance, _: None) -> list[Receiving]:
 SAMPLES: Final = Question("samples", NOTHING, list[Sample], _samples)
 DOING: Final = Question("doing", int, Doing, _doing)
 PROGRESSING: Final = Question("progressing", NOTHING, Progressing, _progressing)
-DETAILS: Final = Question("details", NOTHING, dict[int, Details], _details, since=ClusterVersion.V0_5)
+DETAILS: Final = Question("details", NOTHING, dict[int, Details], _details)
 SENDING: Final = Question("sending", NOTHING, list[Sending], _sending)
 RECEIVING: Final = Question("receiving", NOTHING, list[Receiving], _receiving)
 QUESTIONS: Final = (DOING, DETAILS, PROGRESSING, SAMPLES, SENDING, RECEIVING)

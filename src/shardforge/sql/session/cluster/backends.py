@@ -11,7 +11,6 @@ from shardforge.rpc.questions import Question
 from shardforge.sql.session.cluster.activity import DOING, shown_query
 from shardforge.sql.session.cluster.system_settings import RELOAD
 from shardforge.sql.session.instance import Instance
-from shardforge.versions import ClusterVersion
 
 ENDING_SECONDS: Final = 1.0
 """How long a process waits for sessions to end before it answers that they use a database."""
@@ -179,8 +178,8 @@ _OWNERS: Final = Question("owners", list[int], dict[int, int], _owners)
 _USAGE: Final = Question("usage", NOTHING, float, _usage)
 _OF_ROLE: Final = Question("of_role", str, int, _of_role)
 _OF_DATABASE: Final = Question("of_database", tuple[str, int, float], int, _of_database)
-_END: Final = Question("end", tuple[int, float], bool, _await_end, ClusterVersion.V0_5)
-_STATEMENTS: Final = Question("queries", list[int], list[tuple[int, int, str]], _statements, ClusterVersion.V0_5)
+_END: Final = Question("end", tuple[int, float], bool, _await_end)
+_STATEMENTS: Final = Question("queries", list[int], list[tuple[int, int, str]], _statements)
 QUESTIONS: Final = (
     *(_IDENTITY, _INTERRUPT, _END, _WAITER, _BLOCKERS, _SEARCH, _OWNERS, _STATEMENTS),
     *(_USAGE, _OF_ROLE, _OF_DATABASE),

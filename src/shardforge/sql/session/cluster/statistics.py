@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
 
-from shardforge.errors import QueryError
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, wait_here
@@ -20,9 +19,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.telemetry.counters import NO_LOG, LogTotals
 from shardforge.telemetry.usage import Counts, DatabaseCounts
-from shardforge.versions import ClusterVersion
 
-_SINCE: Final = ClusterVersion.V0_5
 _LOG_VIEW: Final = "wal"
 _PARTS_MAX: Final = 4
 
@@ -33,7 +30,7 @@ Others: TypeAlias = Callable[[], Iterable[int] | None]
 
 
 class Counters(NamedTuple):
-    """The counters of one process that every release has."""
+    """The counters of one process for relations and transactions."""
 
     relations: dict[int, _Values]
     """They are by oid, as `Counts.values` gives them."""
@@ -42,7 +39,7 @@ class Counters(NamedTuple):
 
 
 class Totals(NamedTuple):
-    """The counters of one process that the release before lacks."""
+    """The counters of one process for sessions, the log and subscriptions."""
 
     databases: dict[int, SessionMetrics]
     log: LogTotals
@@ -69,8 +66,8 @@ class _Fetched(Generic[V]):
     A statement that keeps asking for others gets all of them, so that it does not wait for other processes in each row.
     """
 
-    def __init__(self, *, in_parts: bool) -> None:
-        self._parts_left = _PARTS_MAX if in_parts else 0
+    def __init__(self) -> None:
+        self._parts_left = _PARTS_MAX
         self._values: dict[int, V | None] = {}
         self._has_all = False
 
@@ -99,9 +96,8 @@ class Reading:
         self._instance = instance
         self._all_counters: list[Counters] = []
         self._all_totals: list[Totals] = []
-        in_parts = instance.membership is None or instance.membership.calls.are_understood(_OF_RELATIONS.method)
-        self._relations: _Fetched[list[_Values]] = _Fetched(in_parts=in_parts)
-        self._activity: _Fetched[TableActivity] = _Fetched(in_parts=in_parts)
+        self._relations: _Fetched[list[_Values]] = _Fetched()
+        self._activity: _Fetched[TableActivity] = _Fetched()
 
     def _counters(self) -> list[Counters]:
         if not self._all_counters:
@@ -196,16 +192,9 @@ class Statistics:
         self._kept = None
 
     async def reset(self, *, relations: Sequence[int] = (), database: int = 0, views: Sequence[str] = ()) -> None:
-        """Let counters begin at 0 in all processes. Raises: 55000 while some may not know how."""
-        instance = self._instance
-        if instance.membership is not None and not instance.membership.calls.are_understood(_RESET.method):
-            raise QueryError(
-                f"statistics cannot be reset until the cluster's version is {_SINCE.label}",
-                "55000",
-                hint="Finish the upgrade of all nodes, and reset cluster.hold_version.",
-            )
+        """Let counters begin at 0 in all processes."""
         self.forget()
-        await _RESET.ask_all(instance, Reset(list(relations), database, list(views)))
+        await _RESET.ask_all(self._instance, Reset(list(relations), database, list(views)))
 
     async def log_files(self) -> list[ListedFile]:
         """The segments of all Raft logs."""
@@ -281,9 +270,9 @@ async def _spill_files(instance: Instance, _: None) -> list[ListedFile]:
 
 
 _COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
-_OF_RELATIONS: Final = Question("relation_counters", list[int], dict[int, _Values], _of_relations, since=_SINCE)
-_TOTALS: Final = Question("totals", NOTHING, Totals, _totals, since=_SINCE)
-_RESET: Final = Question("reset_counters", Reset, bool, _reset, since=_SINCE)
-_LOG_FILES: Final = Question("log_files", NOTHING, list[ListedFile], _log_files, since=_SINCE)
-_SPILL_FILES: Final = Question("spill_files", NOTHING, list[ListedFile], _spill_files, since=_SINCE)
+_OF_RELATIONS: Final = Question("relation_counters", list[int], dict[int, _Values], _of_relations)
+_TOTALS: Final = Question("totals", NOTHING, Totals, _totals)
+_RESET: Final = Question("reset_counters", Reset, bool, _reset)
+_LOG_FILES: Final = Question("log_files", NOTHING, list[ListedFile], _log_files)
+_SPILL_FILES: Final = Question("spill_files", NOTHING, list[ListedFile], _spill_files)
 QUESTIONS: Final = (_COUNTERS, _OF_RELATIONS, _TOTALS, _RESET, _LOG_FILES, _SPILL_FILES)

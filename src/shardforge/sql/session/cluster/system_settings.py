@@ -24,11 +24,10 @@ from shardforge.sql.session.instance import Instance
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 from shardforge.txn.membership import Membership
-from shardforge.versions import ClusterVersion
 
 _ROW: Final = meta_key("cluster", "settings")
 _ALTERED: Final = Method("settings.altered", NOTHING, NOTHING)
-_ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING, since=ClusterVersion.V0_5)
+_ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING)
 _AGAIN_SECONDS: Final = 0.5
 _AGAIN_SECONDS_MAX: Final = 8.0
 _HINTS: Final = {
@@ -43,7 +42,7 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     version: int = 0
     settings: dict[str, str] = {}
     role: ClusterRole = ClusterRole.PRIMARY
-    """A primary stores none, so its row has the form of release 0.4.0."""
+    """A primary stores none."""
 
 
 async def read_settings(instance: Instance) -> None:
@@ -60,8 +59,6 @@ def _do_without(instance: Instance, error: StorageError) -> None:
     coordinator = instance.store.coordinator
     if instance.is_stale or META_SHARD in coordinator.frozen:  # these refuse all writes themselves
         return
-    if not coordinator.client.host.gate.allows(ClusterVersion.V0_5):  # such a cluster can only be a primary
-        instance.knows_role.set()
     if not instance.knows_role.is_set():
         hint = f"This node cannot read whether its cluster takes writes: {error.message}. {error.hint}"
         coordinator.write_gate.shut(hint.rstrip())
@@ -150,7 +147,7 @@ async def change_role(
 
     If the role takes no writes, no commit of a client has a later timestamp, or will get one. A living process has
     waited for its commits. One that is declared dead instead commits only what had its timestamp before (rule R8).
-    Requires: the cluster has version 0.5. Raises DatabaseError.
+    Raises DatabaseError.
     """
     membership, coordinator = instance.membership, instance.store.coordinator
     assert membership is not None, "only a member writes"

@@ -25,7 +25,6 @@ from shardforge.sql.session.settings.roles import IDENTITY
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-from shardforge.versions import ClusterVersion
 
 _OF_ONE_SESSION: Final = frozenset({*IDENTITY, *TRANSACTION_MODES, COMMIT_KEY, as_of.NAME})
 
@@ -79,10 +78,6 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
                 altered(config, name, value)
         except ConfigError as error:
             raise QueryError(error.message.removeprefix("ALTER SYSTEM: "), "22023") from None
-        gate = session.instance.store.coordinator.client.host.gate
-        if name.startswith("backup.") and value is not None and not gate.allows(ClusterVersion.V0_5):
-            message = f"scheduled backups need cluster version {ClusterVersion.V0_5.label}"
-            raise QueryError(message, "55000", hint="Upgrade all nodes first.")
     elif name in keys:
         hint = "Set it in the configuration of each node."
         raise QueryError(f'parameter "{name}" cannot be changed by ALTER SYSTEM', "55P02", hint=hint)

@@ -20,7 +20,6 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage.estimation import Amount
 from shardforge.storage.tally import Tally
 from shardforge.txn.store import Store
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.stale.store import StaleStore
@@ -45,7 +44,6 @@ class Sizes:
         self._coordinator = store.coordinator
         self._catalogs = catalogs
         self._snapshot = snapshot
-        self._has_tallies = store.coordinator.client.host.gate.allows(ClusterVersion.V0_5)
 
     def relation(self, oid: int) -> int | None:
         """A table without its indexes, an index, a sequence. A primary key takes nothing: the table is its index."""
@@ -99,14 +97,10 @@ class Sizes:
         """The descriptors of some kinds of objects."""
         starts = [meta_key("catalog", kind, database_id) for kind in kinds]
         spans = [(start, prefix_end(start)) for start in starts]
-        if self._has_tallies:
-            return sum(self._tally(spans, [account_of(start) for start in starts]).sizes)
-        return wait_here(amount_in(self._coordinator, spans)).bytes
+        return sum(self._tally(spans, [account_of(start) for start in starts]).sizes)
 
     def _tables(self, catalog: CatalogSnapshot) -> int:
         """All tables and indexes of a database, by one call to each shard."""
-        if not self._has_tallies:
-            return sum(self._index(table, index) for table in catalog.tables() for index in table.indexes)
         accounts: list[bytes] = []
         colocated: list[tuple[Table, Index]] = []
         for table in catalog.tables():
@@ -136,7 +130,7 @@ class Sizes:
         """
         space = IndexSpace(table, index)
         least = BLOCK_BYTES if table.sharding.kind == "colocated" else 0
-        if self._has_tallies and space.kind != "colocated":
+        if space.kind != "colocated":
             (size,), complete = self._tally(space.whole(), [_account(table, index)])
             if size or complete:
                 return max(_in_blocks(size), least)
