@@ -1,0 +1,36 @@
+-- These only read, so a standby answers them too.
+SET search_path = inn, public;
+SELECT id, stage, cost, during FROM paid ORDER BY id LIMIT 4;
+SELECT * FROM visit ORDER BY who LIMIT 8;
+SELECT * FROM daily ORDER BY day;
+TABLE packed;
+TABLE named;
+SELECT * FROM matched ORDER BY id;
+TABLE countdown;
+SELECT * FROM remarked ORDER BY 1;
+SELECT count(*), sum(total), sum(due) FROM "Other Inn"."Joined Up";
+SELECT * FROM takings ORDER BY stage;
+SELECT guest_of('guest9@example.org'), ARRAY(SELECT s FROM stays_of(3) s ORDER BY id);
+SELECT * FROM audit ORDER BY what, id;
+SELECT * FROM tag WHERE name = 'QUIET';
+SELECT count(*), max(body) FROM bulky;
+SELECT datconnlimit, obj_description(o.oid, 'pg_operator') FROM pg_database, pg_operator o
+    WHERE datname = 'orphaned' AND oprname = '<~>';
+SET enable_seqscan = off;
+SELECT array_agg(id ORDER BY id) FROM guest WHERE name LIKE '%dam2%';
+SELECT array_agg(id ORDER BY id) FROM guest WHERE likes @> 'floor=>1';
+SELECT array_agg(id ORDER BY id) FROM guest WHERE region <@ 'eu.r2';
+SELECT array_agg(id ORDER BY id) FROM stay WHERE during && '[2024-01-08,2024-01-16)' AND stage = 'paid';
+SELECT array_agg(id ORDER BY id) FROM stay WHERE room = 2 AND during @> date '2024-01-10';
+SELECT array_agg(id ORDER BY id) FROM sight WHERE spot <@ box '(0,0),(2,2)';
+SELECT id FROM sight ORDER BY spot <-> point '(40,41)' LIMIT 3;
+SELECT array_agg(id ORDER BY id) FROM sight WHERE area && box '(24,24),(27,27)';
+SELECT array_agg(id ORDER BY id) FROM sight WHERE size <@ cube '(10,0),(20,2)';
+SELECT array_agg(id ORDER BY id) FROM sight WHERE words @@ 'tower & w7';
+SELECT array_agg(id ORDER BY id) FROM sight WHERE open @> 13;
+SELECT array_agg(id ORDER BY id) FROM sight WHERE net << '10.0.1.0/27';
+SELECT array_agg(id ORDER BY id) FROM spread WHERE open @> 50;
+SET ROLE clerk;
+SET search_path = "Other Inn", public;
+SELECT array_agg(id ORDER BY id) FROM inn.stay;
+SELECT count(*), sum(total), sum(due) FROM "Joined Up";
