@@ -49,7 +49,7 @@ COMPILED: Final = {
         "allocation commits endings garbage inbox leader local locking lone_changes reads receipts request_rate "
         "resolution service validation"
     ),
-    "shard.locks": "locks pending",
+    "shard.locks": "locks pending queue",
     "shard.log": "consensus log",
     "shard.oracle": "authority client cluster_time timestamps",
     "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",

@@ -7,6 +7,8 @@ from itertools import combinations_with_replacement
 
 import pytest
 
+from shardforge.shard.locks.locks import PASSES_MAX
+from shardforge.shard.locks.waits import REACH_WAITS
 from shardforge.txn.deadlock import TRACE, DeadlockSearch
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
@@ -107,7 +109,7 @@ def test_waits_that_did_not_exist_at_one_time_are_no_deadlock() -> None:
 @pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_search_without_the_second_look_is_noticed() -> None:
-    with mutated(DeadlockSearch._changed, "return edge", "return None"), pytest.raises(AssertionError, match="40P01"):
+    with mutated(DeadlockSearch._confirmed, "if all(", "if list("), pytest.raises(AssertionError, match="40P01"):
         test_waits_that_did_not_exist_at_one_time_are_no_deadlock()
 
 
@@ -123,5 +125,81 @@ def test_many_waiters_for_a_row_cost_the_messages_of_one() -> None:
         assert 0 < len(asked) <= 6
         await holder.run("COMMIT")
         assert set(await asyncio.gather(*waits)) == {"ok"}
+
+    run_scene(scene)
+
+
+@pytest.mark.parametrize("nodes", [(1, 1, 1), (2, 3, 1)])
+def test_a_shared_advisory_lock_overtakes_to_end_a_deadlock(nodes: tuple[int, ...]) -> None:
+    async def scene(cluster: Cluster) -> None:
+        (row, _), _, (exclusive, _) = await locks_of(cluster, (nodes[0], 1))
+        shared = "SELECT pg_advisory_xact_lock_shared(1)"
+        first, second, third = [await cluster.session(node) for node in nodes]
+        await first.run("BEGIN", shared)
+        await second.run("BEGIN", row)
+        waits = [await waiting(third, exclusive), await waiting(second, shared, "COMMIT")]
+        assert await asyncio.gather(first.start(row, "COMMIT"), *waits) == ["ok"] * 3
+
+    run_scene(scene)
+
+
+@pytest.mark.parametrize("places", [(1, 1), (2, 3)])
+def test_an_update_overtakes_a_waiting_delete_when_its_holder_has_left(places: tuple[int, int]) -> None:
+    async def scene(cluster: Cluster) -> None:
+        (row, other), *_ = await locks_of(cluster, places)
+        child, holder, deleter, updater = [await cluster.session(node) for node in (1, 2, 3, 1)]
+        where = row[row.index("WHERE") :]
+        await child.run("BEGIN", f"SELECT FROM t {where} FOR KEY SHARE")
+        await holder.run("BEGIN", row)
+        await updater.run("BEGIN", other)
+        waits = [await waiting(deleter, f"DELETE FROM t {where}"), await waiting(updater, row, "COMMIT")]
+        waits.append(await waiting(child, other, "COMMIT"))
+        assert await asyncio.gather(holder.start("COMMIT"), *waits) == ["ok"] * 4
+
+    run_scene(scene)
+
+
+def test_a_single_node_finds_a_cycle_beyond_its_short_search() -> None:
+    async def scene(cluster: Cluster) -> None:
+        clients = [await cluster.session(1) for _ in range(REACH_WAITS + 2)]
+        locks = [f"SELECT pg_advisory_xact_lock({number})" for number in range(len(clients))]
+        for client, lock in zip(clients, locks, strict=True):
+            await client.run("BEGIN", lock)
+        outcomes = await asyncio.gather(*(one.start(locks[index - 1], "COMMIT") for index, one in enumerate(clients)))
+        assert sorted(outcomes) == ["40P01"] + ["ok"] * (len(clients) - 1)
+
+    run_scene(scene, nodes=1)
+
+
+@pytest.mark.parametrize("wanted", ["INSERT INTO a VALUES (1)", "LOCK TABLE a IN EXCLUSIVE MODE"])
+def test_a_reader_of_a_table_does_not_pass_a_waiter_that_does_not_wait_for_it(wanted: str) -> None:
+    async def scene(cluster: Cluster) -> None:
+        await locks_of(cluster, (1, 1))
+        writer, builder, reader = [await cluster.session(node) for node in (1, 2, 3)]
+        await writer.run("BEGIN", "DELETE FROM a")
+        first = await waiting(builder, "BEGIN", "LOCK TABLE a IN SHARE MODE")
+        second = await waiting(reader, "BEGIN", "TABLE a", wanted)
+        await writer.run("COMMIT")
+        assert (await asyncio.wait([first, second], return_when=asyncio.FIRST_COMPLETED))[0] == {first}
+        await builder.run("COMMIT")
+        assert [await first, await second] == ["ok"] * 2
+        await reader.run("COMMIT")
+
+    run_scene(scene)
+
+
+def test_a_lone_change_waits_behind_a_waiter_that_many_have_passed() -> None:
+    async def scene(cluster: Cluster) -> None:
+        (row, _), *_ = await locks_of(cluster, (1, 1))
+        early, late, locker, updater = [await cluster.session(node) for node in (1, 1, 2, 3)]
+        await early.run("BEGIN", "SELECT FROM t FOR KEY SHARE")
+        waits = [await waiting(locker, f"SELECT FROM t {row[row.index('WHERE') :]} FOR UPDATE")]
+        await late.run("BEGIN", "SELECT FROM t FOR KEY SHARE")
+        await early.run("COMMIT")
+        await updater.run(*[row] * PASSES_MAX)
+        waits.append(await waiting(updater, row))
+        assert cluster[3].store.coordinator.lone
+        await late.run("COMMIT")
+        assert await asyncio.gather(*waits) == ["ok"] * 2
 
     run_scene(scene)

@@ -1,8 +1,11 @@
-"""The search for deadlocks that span processes. `shard.locks.waits` breaks those of one node at once.
+"""The search for deadlocks that span processes, or that the short search of `shard.locks.waits` does not reach.
 
 A process searches from all waits that have lasted there for `SEARCH_SECONDS`, so a thousand waiters cost the messages
 of one. It asks each blocker's own process where that one waits, and then the process there. Its answers are from
 different moments, so a cycle counts only if a second look finds the same numbered waits.
+
+The waiters for the same holders have one edge each, to a group, and only the group has edges to those holders. So a
+search costs by the sum of waiters and holders, not by their product. A group has a negative id, like a session.
 """
 
 from __future__ import annotations
@@ -13,10 +16,11 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import TxnId, incarnation_of, node_of_session
+from shardforge.ids import COUNTER_BITS, TxnId, incarnation_of, node_of_session
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycle
+from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycles
+from shardforge.shard.locks.waits import Wait
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.membership import Membership
 
@@ -52,45 +56,46 @@ class DeadlockSearch:
 
     async def run(self) -> None:
         """Search while anybody waits here."""
-        waits, searched, rounds = self._waits, 0, 0
+        waits, rounds = self._waits, 0
         while True:
             if not waits:
                 waits.begun.clear()
                 await waits.begun.wait()
-            last = waits.last_number
-            await asyncio.sleep(SEARCH_SECONDS)
             rounds += 1
-            first = searched if rounds % ROUNDS_TO_REPEAT else 0
-            await self.search([wait.txn for number, wait in waits.numbered.items() if first < number <= last])
-            searched = last
+            due = dict(waits.unsearched if rounds % ROUNDS_TO_REPEAT else waits.numbered)
+            waits.unsearched.clear()
+            await asyncio.sleep(SEARCH_SECONDS)
+            if await self._search([wait.txn for number, wait in due.items() if number in waits.numbered]):
+                # A cycle that the second look did not confirm may have hidden another.
+                waits.unsearched.update({number: wait for number, wait in due.items() if number in waits.numbered})
 
     async def search(self, waiters: list[TxnId]) -> bool:
-        """Break the deadlocks that keep transactions waiting, and return whether a cycle has ended.
+        """Break the deadlocks across processes that keep transactions waiting, and return whether a cycle has ended.
 
         Each of them waits in this process, or belongs to it.
         """
-        if not waiters or len(self._membership.roster) == 1:
-            return False
-        broken = False
+        return len(self._membership.roster) > 1 and await self._search(waiters)
+
+    async def _search(self, waiters: list[TxnId]) -> bool:
         graph: dict[TxnId, list[Edge]] = {}
         places: dict[int, int] = {}  # the process of each edge, by the edge's identity
         for incarnation, edge in await self._explore(waiters):
             graph.setdefault(edge.waiter, []).append(edge)
             places[id(edge)] = incarnation
-        while cycle := find_cycle(waiters, lambda waiter: graph.get(waiter, ())):
-            ended = await self._changed([(places[id(edge)], edge) for edge in cycle])
-            if ended is None:
-                ended = choose_victim(cycle)
-                try:
-                    await self._membership.calls.to_process(
-                        places[id(ended)], RESOLVE, (ended, [edge.waiter for edge in cycle])
-                    )
-                except DatabaseError as error:
-                    log.debug("a deadlock is left to the next search: %s", error)
-                    return False
-            graph[ended.waiter].remove(ended)
-            broken = True
-        return broken
+        cycles: list[list[Edge]] = []
+        for cycle in find_cycles(waiters, lambda waiter: graph.get(waiter, ())):
+            cycles.append(cycle)
+            await yield_now()
+        for cycle in await self._confirmed(cycles, places):
+            victim = choose_victim(cycle)
+            try:
+                await self._membership.calls.to_process(
+                    places[id(victim)], RESOLVE, (victim, [edge.waiter for edge in cycle])
+                )
+            except DatabaseError as error:
+                log.debug("a deadlock is left to the next search: %s", error)
+                return False
+        return bool(cycles)
 
     async def _explore(self, waiters: list[TxnId]) -> list[tuple[int, Edge]]:
         """All waits that can be reached, each with its process."""
@@ -105,16 +110,19 @@ class DeadlockSearch:
             questions = [one for found in answers.values() for one in found.onward if one not in asked]
         return list(edges.values())
 
-    async def _changed(self, cycle: list[tuple[int, Edge]]) -> Edge | None:
-        """Look at a cycle again, and return an edge that is not there any more."""
-        answers = await self._ask((incarnation, edge.waiter) for incarnation, edge in cycle)
+    async def _confirmed(self, cycles: list[list[Edge]], places: dict[int, int]) -> list[list[Edge]]:
+        """Look at the cycles again, and return those whose edges are all still there."""
+        answers = await self._ask(dict.fromkeys((places[id(edge)], edge.waiter) for cycle in cycles for edge in cycle))
         now = {
-            (incarnation, e.waiter, e.number): e.blockers for incarnation, found in answers.items() for e in found.edges
+            (incarnation, edge.waiter, edge.number, edge.overtakes): set(edge.blockers)
+            for incarnation, found in answers.items()
+            for edge in found.edges
         }
-        for (incarnation, edge), (_, following) in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
-            if following.waiter not in now.get((incarnation, edge.waiter, edge.number), ()):
-                return edge
-        return None
+
+        def stands(edge: Edge, following: Edge) -> bool:
+            return following.waiter in now.get((places[id(edge)], edge.waiter, edge.number, edge.overtakes), ())
+
+        return [cycle for cycle in cycles if all(map(stands, cycle, [*cycle[1:], cycle[0]]))]
 
     async def _ask(self, questions: Iterable[tuple[int, TxnId]]) -> dict[int, Found]:
         waiters: dict[int, list[TxnId]] = {}
@@ -132,13 +140,16 @@ class DeadlockSearch:
         found, reached = Found([], []), list(dict.fromkeys(waiters))
         seen = set(reached)
         blockers: dict[TxnId, None] = {}
+        groups: set[TxnId] = set()
         for count, waiter in enumerate(reached, 1):
             found.onward.extend((incarnation, waiter) for incarnation in self.places_of(waiter))
-            for edge in self._waits.edges(waiter):
+            edges = [edge for wait in self._waits.of(waiter) for edge in self._edges(wait, groups)]
+            for edge in edges + self._waits.session_edges(waiter):
                 found.edges.append(edge)
-                blockers.update(dict.fromkeys(edge.blockers))
-                reached += [blocker for blocker in edge.blockers if blocker not in seen]
-                seen.update(edge.blockers)
+                others = dict.fromkeys(blocker for blocker in edge.blockers if blocker not in groups)
+                blockers.update(others)
+                reached += [blocker for blocker in others if blocker not in seen]
+                seen.update(others)
             if not count % _WAITERS_PER_SLICE:
                 await yield_now()
         for blocker in blockers:
@@ -147,6 +158,17 @@ class DeadlockSearch:
                 (incarnation, blocker) for incarnation in homes if incarnation != self._membership.incarnation
             )
         return found
+
+    def _edges(self, wait: Wait, groups: set[TxnId]) -> list[Edge]:
+        """The edge of a wait, and that of its group unless `groups` has it already."""
+        if not (number := wait.group()):
+            return [wait.edge()]
+        group = TxnId(-(self._membership.incarnation << COUNTER_BITS | number % (1 << COUNTER_BITS)))
+        edges = [Edge(wait.txn, [group], wait.number, wait.began_us, overtakes=False)]
+        if group not in groups:
+            groups.add(group)
+            edges.append(Edge(group, wait.edge().blockers, 0, 0, overtakes=False))
+        return edges
 
     def places_of(self, txn: TxnId) -> list[int]:
         """The processes in which a transaction or lone change of this process may wait for a lock."""

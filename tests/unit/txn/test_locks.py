@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from shardforge.ids import TxnId
-from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycle
-from shardforge.shard.locks.locks import LockStrength, LockTable
+from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycles
+from shardforge.shard.locks.locks import PASSES_MAX, LockStrength, LockTable
 
 KS, S, NKU, FU, U = LockStrength
 A, B, C, D = (TxnId(number) for number in range(1, 5))
@@ -136,13 +136,33 @@ def test_release_by_a_stranger_changes_nothing():
     assert requests.table.holds(ROW, A) == U
 
 
-def test_blockers_are_holders_and_earlier_waiters():
+def test_an_upgrade_passes_only_those_who_wait_for_its_transaction():
+    requests, deleter = Requests(), TxnId(9)
+    for txn, strength in ((A, NKU), (C, KS), (D, KS), (B, NKU), (deleter, U), (C, NKU), (D, NKU)):
+        requests.want(txn, strength)
+    for txn in (A, B, C, D):
+        requests.release(txn)
+    assert requests.granted == [B, C, D, deleter]
+
+
+@pytest.mark.parametrize(("stream", "wanted"), [([KS], U), ([S], NKU), ([KS, S], NKU)])
+def test_overlapping_holders_do_not_starve_a_waiter(stream, wanted):
+    requests = Requests()
+    requests.want(TxnId(10), stream[-1])
+    requests.want(A, wanted)
+    for txn in range(11, 13 + PASSES_MAX):
+        assert not requests.granted
+        for strength in stream:
+            requests.want(TxnId(txn), strength)
+        requests.release(TxnId(txn - 1))
+    assert requests.granted == [A]
+
+
+def test_a_waiter_holds_no_newcomer_up_while_an_earlier_holder_is_in_its_way():
     requests = Requests()
     requests.want(A, KS)
-    first = requests.want(B, U)
-    second = requests.want(C, U)
-    assert set(requests.table.blockers(first)) == {A}
-    assert set(requests.table.blockers(second)) == {A, B}
+    requests.want(B, U)
+    assert not any(requests.want(TxnId(10 + number), KS) for number in range(2 * PASSES_MAX))
 
 
 @pytest.mark.parametrize(
@@ -157,7 +177,7 @@ def test_blockers_are_holders_and_earlier_waiters():
     ids=["none", "two", "longer", "another's", "diamond"],
 )
 def test_cycles(edges, start, cycle):
-    found = find_cycle([start], lambda txn: [Edge(txn, edges.get(txn, []), 1, 0, overtakes=False)])
+    found = next(find_cycles([start], lambda txn: [Edge(txn, edges.get(txn, []), 1, 0, overtakes=False)]), [])
     assert [edge.waiter for edge in found] == cycle
 
 

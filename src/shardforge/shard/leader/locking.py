@@ -32,7 +32,7 @@ from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
 from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way, widen_spans
 from shardforge.shard.locks.key_spans import KeySpans
-from shardforge.shard.locks.locks import CONFLICTS, LockStrength
+from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.replica.reader import LargeRowError
 from shardforge.storage import neighbours
 from shardforge.storage.newest_cache import ABSENT, Entry
@@ -218,12 +218,11 @@ async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
 def _committing_holders(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> list[Holder]:
     """Those who keep a request from a row, if all of them may have told their clients that they are over."""
     found: list[Holder] = []
-    for other, held in leader.locks.holders(key):
-        if other != txn and CONFLICTS[held][strength]:
-            holder = leader.holders.get(other)
-            if holder is None or not holder.committing or holder.streamed is not None:
-                return []
-            found.append(holder)
+    for other in leader.locks.holders_against(key, txn, strength):
+        holder = leader.holders.get(other)
+        if holder is None or not holder.committing or holder.streamed is not None:
+            return []
+        found.append(holder)
     return found
 
 
@@ -264,8 +263,8 @@ async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
 
 def _is_staying(leader: Leader, txn: TxnId, key: bytes) -> bool:
     """Whether no other transaction can be deleting a row."""
-    for other, held in leader.locks.holders(key):
-        if held is LockStrength.UPDATE and other != txn:
+    for other in leader.locks.holders_against(key, txn, LockStrength.KEY_SHARE):
+        if leader.locks.holds(key, other) is LockStrength.UPDATE:
             return False
     return not leader.meets_spans(txn, key, LockStrength.KEY_SHARE)
 

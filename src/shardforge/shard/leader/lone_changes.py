@@ -34,7 +34,7 @@ from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.lone_waits import LoneWait, Obstacle, has_row
 from shardforge.shard.leader.span_locks import spans_in_way
-from shardforge.shard.locks.locks import CONFLICTS, LockStrength
+from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.turns import Turns
 from shardforge.shard.state.command import CommitEach, KeyValue, Outcome
@@ -82,9 +82,13 @@ class Draft(Later[ChangeAnswer]):
         spans = spans_in_way(leader, self.txn, key, strength) if leader.spans else None
         if spans is not None:
             raise self._blocked(key, spans.txn, (spans.key, LockStrength.KEY_SHARE))
-        for holder, held in leader.locks.holders(key):
-            if CONFLICTS[held][strength] and holder != self.txn and (batch is None or holder != batch.txn):
+        for holder in leader.locks.holders_against(key, self.txn, strength):
+            if batch is None or holder != batch.txn:
                 raise self._blocked(key, holder, (key, strength))
+        if leader.locks.waiting and (batch is None or key not in batch.locks):
+            overdue = leader.locks.overdue_waiter(key, self.txn, strength)
+            if overdue is not None:
+                raise self._blocked(key, overdue, (key, strength))
         version, value = self._newest(key)
         self.locks.append((key, strength, version))
         return value
@@ -138,8 +142,9 @@ class Batch(Writer):
         if wait is not None:
             wait.pass_row_to(self.txn)
         for key, strength, version in draft.locks:
-            taken = self.leader.locks.acquire(key, self.txn, strength)
-            assert taken, "nobody has run since the draft found the key free"
+            if not self.leader.locks.acquire(key, self.txn, strength):  # a batch with the row passes an overdue waiter
+                assert not list(self.leader.locks.holders_against(key, self.txn, strength)), "the draft found it free"
+                self.leader.locks.impose(key, self.txn, strength)
             self.locks[key] = version
         for key, value in draft.writes:
             self.values[key] = value

@@ -5,10 +5,9 @@ whoever waits makes the future. It knows nothing of time, deadlock or durability
 `deadlock`, and the next leader fills its table by a reclaim (rule R6).
 
 Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a
-conflicting waiter before it. A holder asking for more goes to the head of the queue: everything behind it
-would have to wait for it anyway. A request that conflicts with no holder is granted ahead of the queue,
-as in PostgreSQL. Otherwise the check of a foreign key would wait for a DELETE that is itself waiting, and more
-transactions would deadlock.
+conflicting waiter before it. A request that conflicts with no holder is granted ahead of the queue, as in PostgreSQL.
+Otherwise the check of a foreign key would wait for a DELETE that is itself waiting, and more transactions would
+deadlock. `PASSES_MAX` keeps a stream of such requests from starving that DELETE.
 Source: PostgreSQL 15, table 13.3 (row-level locks); src/backend/access/heap/README.tuplock.
 PURE.
 """
@@ -18,10 +17,12 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
+from typing import Final
 
 from shardforge.ids import TxnId
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each
+from shardforge.shard.locks.queue import LockQueue, Request
 
 
 class LockStrength(enum.IntEnum):
@@ -46,41 +47,23 @@ CONFLICTS: tuple[tuple[bool, ...], ...] = (
     (True, True, True, True, True),
 )
 
+_CONFLICT_BITS: Final = [sum(1 << held for held in range(len(row)) if row[held]) for row in CONFLICTS]
+_STRENGTHS: Final = {1 << strength.value: strength for strength in LockStrength}
+"""The strength of each bit. A holder of a row has one bit, that of its strongest lock."""
+PASSES_MAX: Final = 32
+"""The most requests that pass a waiter after the holders that it has met at its arrival are gone."""
+
 Hold = tuple[TxnId, LockStrength]
 
 
 class Waiter:
-    """A queued request. `granted` turns true just before `on_grant` is called, once."""
+    """A request for a row."""
 
-    __slots__ = ("granted", "key", "on_grant", "strength", "txn")
+    __slots__ = ("key", "request")
 
-    def __init__(self, key: bytes, txn: TxnId, strength: LockStrength, on_grant: Callable[[], None]) -> None:
+    def __init__(self, key: bytes, request: Request[TxnId]) -> None:
         self.key = key
-        self.txn = txn
-        self.strength = strength
-        self.on_grant = on_grant
-        self.granted = False
-
-
-class _Row:
-    """A row with several holders or with waiters; the common single holder is a bare `Hold`."""
-
-    __slots__ = ("holders", "queue", "wanted")
-
-    def __init__(self, hold: Hold) -> None:
-        self.holders: dict[TxnId, LockStrength] = {hold[0]: hold[1]}
-        self.queue: list[Waiter] = []
-        self.wanted = [0] * len(CONFLICTS)
-        """How many in the queue want each strength."""
-
-    def stops_all(self, blocked: Waiter) -> bool:
-        """Whether everybody in the queue conflicts with this waiter."""
-        return all(
-            conflicts or not count for conflicts, count in zip(CONFLICTS[blocked.strength], self.wanted, strict=True)
-        )
-
-    def blocked_by_holders(self, txn: TxnId, strength: LockStrength) -> bool:
-        return any(CONFLICTS[held][strength] for holder, held in self.holders.items() if holder != txn)
+        self.request = request
 
 
 class LockTable:
@@ -89,7 +72,8 @@ class LockTable:
     def __init__(self, *, in_turn: bool = False) -> None:
         """With `in_turn`, no request overtakes a conflicting waiter. PostgreSQL's advisory locks work this way."""
         self._in_turn = in_turn
-        self._rows: KeyTable[Hold | _Row] = KeyTable()
+        self._rows: KeyTable[Hold | LockQueue[TxnId]] = KeyTable()
+        """A row with one holder and no waiter is a bare `Hold`."""
         self._last: Hold = (TxnId(0), LockStrength.KEY_SHARE)
         """The last `Hold` that was made. A transaction that locks many rows shares this one object among them."""
         self.waiting = 0
@@ -116,27 +100,43 @@ class LockTable:
                 return True
             if CONFLICTS[held][strength]:
                 return False
-            rows[key] = shared = _Row(row)
-            shared.holders[txn] = strength
+        return self._share(self._queue_of(key), txn, strength)
+
+    def _queue_of(self, key: bytes) -> LockQueue[TxnId]:
+        row = self._rows[key]
+        if isinstance(row, LockQueue):
+            return row
+        queue: LockQueue[TxnId] = LockQueue(_CONFLICT_BITS)
+        _strengthen(queue, row[0], row[1])
+        self._rows[key] = queue
+        return queue
+
+    def _share(self, queue: LockQueue[TxnId], txn: TxnId, strength: int) -> bool:
+        if queue.holders.get(txn, 0) >> strength:
             return True
-        assert isinstance(row, _Row)
-        already = row.holders.get(txn)
-        if already is not None and already >= strength:
-            return True
-        if row.blocked_by_holders(txn, strength):
+        if queue.is_held_against(txn, strength):
             return False
-        if self._in_turn and already is None and any(CONFLICTS[w.strength][strength] for w in row.queue):
-            return False
-        row.holders[txn] = strength
+        passed = queue.first_in_way(txn, strength) if queue.wanted else None
+        if passed is not None:
+            if self._in_turn or passed.passes >= PASSES_MAX:
+                return False
+            if not queue.waits_for_earlier_holder(passed):
+                passed.passes += 1
+        queue.hold(txn, 1 << strength)
         return True
 
+    def overdue_waiter(self, key: bytes, txn: TxnId, strength: int) -> TxnId | None:
+        """The waiter that this request may not pass, because `PASSES_MAX` others have."""
+        row = self._rows.get(key)
+        if not isinstance(row, LockQueue) or row.holders.get(txn, 0) >> strength:
+            return None
+        passed = row.first_in_way(txn, strength)
+        return passed.owner if passed is not None and passed.passes >= PASSES_MAX else None
+
     def impose(self, key: bytes, txn: TxnId, strength: LockStrength) -> None:
-        """Grant a lock even if it conflicts, because an earlier leader has granted it."""
+        """Grant a lock whoever is in its way, for example because an earlier leader has granted it."""
         if not self.acquire(key, txn, strength):
-            row = self._rows[key]
-            if not isinstance(row, _Row):
-                row = self._rows[key] = _Row(row)
-            row.holders[txn] = strength
+            _strengthen(self._queue_of(key), txn, strength)
 
     def are_free(self, keys: Sequence[bytes]) -> bool:
         """Whether nobody holds any of the keys."""
@@ -149,28 +149,26 @@ class LockTable:
 
     def enqueue(self, key: bytes, txn: TxnId, strength: LockStrength, on_grant: Callable[[], None]) -> Waiter:
         """Queue a request that `acquire` has just refused."""
-        row = self._rows[key]
-        if not isinstance(row, _Row):
-            row = self._rows[key] = _Row(row)
-        waiter = Waiter(key, txn, strength, on_grant)
-        if txn in row.holders:
-            row.queue.insert(0, waiter)
-        else:
-            row.queue.append(waiter)
-        row.wanted[strength] += 1
+        queue = self._queue_of(key)
+        request = Request(queue, txn, strength.value, on_grant)
+        queue.add(request, queue.first_waiting_for(txn))
         self.waiting += 1
-        return waiter
+        return Waiter(key, request)
 
     def cancel(self, waiter: Waiter) -> None:
         """Withdraw a request, and grant those that it has blocked. A request that was granted stays so."""
-        if waiter.granted:
-            return
-        row = self._rows.get(waiter.key)
-        if isinstance(row, _Row) and waiter in row.queue:
-            row.queue.remove(waiter)
-            row.wanted[waiter.strength] -= 1
+        request = waiter.request
+        if request.is_queued:
+            request.queue.remove(request)
             self.waiting -= 1
-            self._grant(waiter.key, row)
+            self._grant(waiter.key, request.queue)
+
+    def overtake(self, waiter: Waiter) -> None:
+        """Move a queued request to the head of its queue, to end a deadlock."""
+        request, queue = waiter.request, waiter.request.queue
+        queue.remove(request)
+        queue.add(request, queue.first())
+        self._grant(waiter.key, queue)
 
     def release(self, key: bytes, txn: TxnId) -> None:
         """Drop the transaction's lock on the row and grant whoever can go next."""
@@ -178,7 +176,8 @@ class LockTable:
         if type(row) is tuple:
             if row[0] == txn:
                 del self._rows[key]
-        elif isinstance(row, _Row) and row.holders.pop(txn, None) is not None:
+        elif isinstance(row, LockQueue) and txn in row.holders:
+            row.hold(txn, 0)
             self._grant(key, row)
 
     def downgrade(self, key: bytes, txn: TxnId, strength: LockStrength) -> None:
@@ -187,8 +186,8 @@ class LockTable:
         if type(row) is tuple:
             if row[0] == txn:
                 self._rows[key] = (txn, strength)
-        elif isinstance(row, _Row) and txn in row.holders:
-            row.holders[txn] = strength
+        elif isinstance(row, LockQueue) and txn in row.holders:
+            row.hold(txn, 1 << strength.value)
             self._grant(key, row)
 
     def holds(self, key: bytes, txn: TxnId) -> LockStrength | None:
@@ -196,8 +195,8 @@ class LockTable:
         row = self._rows.get(key)
         if row is None:
             return None
-        if isinstance(row, _Row):
-            return row.holders.get(txn)
+        if isinstance(row, LockQueue):
+            return _STRENGTHS.get(row.holders.get(txn, 0))
         return row[1] if row[0] == txn else None
 
     def holders(self, key: bytes) -> Iterable[Hold]:
@@ -205,85 +204,66 @@ class LockTable:
         row = self._rows.get(key)
         if row is None:
             return ()
-        return tuple(row.holders.items()) if isinstance(row, _Row) else (row,)
+        return _holds(row) if isinstance(row, LockQueue) else (row,)
+
+    def holders_against(self, key: bytes, txn: TxnId, strength: LockStrength) -> Iterable[TxnId]:
+        """The other holders that conflict with a request, some of them twice. Change no lock while iterating."""
+        row = self._rows.get(key)
+        if row is None:
+            return ()
+        if isinstance(row, LockQueue):
+            return row.holders_against(txn, strength)
+        return [row[0]] if row[0] != txn and CONFLICTS[row[1]][strength] else []
 
     def first_waiter(self, key: bytes) -> TxnId | None:
         """The transaction at the head of the row's queue."""
         row = self._rows.get(key)
-        return row.queue[0].txn if isinstance(row, _Row) and row.queue else None
+        first = row.first() if isinstance(row, LockQueue) else None
+        return None if first is None else first.owner
 
     def entries(self) -> Iterator[tuple[bytes, TxnId, LockStrength, bool]]:
         """Yield (key, transaction, strength, granted) for every lock and waiter. Other tasks may run in between."""
         for key in chain.from_iterable(map(each, map(list, self._rows.parts()))):
             row = self._rows.get(key)
-            if isinstance(row, _Row):
-                found = [(key, txn, strength, True) for txn, strength in row.holders.items()]
-                yield from found + [(key, waiter.txn, waiter.strength, False) for waiter in row.queue]
+            if isinstance(row, LockQueue):
+                found = [(key, txn, strength, True) for txn, strength in _holds(row)]
+                yield from found + [(key, one.owner, _STRENGTHS[1 << one.mode], False) for one in row.requests()]
             elif row is not None:
                 yield key, row[0], row[1], True
 
-    def blockers(self, waiter: Waiter, *, every: bool = True) -> Iterator[TxnId]:
-        """Yield the transactions that a waiter waits for: conflicting holders, and conflicting waiters before it.
-
-        If `every` is False, those waiters are left out that would lead a search for deadlocks to nobody new.
-        """
-        row = self._rows.get(waiter.key)
-        if waiter.granted or not isinstance(row, _Row):
-            return
-        for holder, held in row.holders.items():
-            if holder == waiter.txn:
-                continue
-            if CONFLICTS[held][waiter.strength]:
-                yield holder
-            elif any(conflicts and count for conflicts, count in zip(CONFLICTS[held], row.wanted, strict=True)):
-                every = True  # an earlier waiter may wait for this holder
-        for earlier in row.queue if every else ():
-            if earlier is waiter:
-                return
-            if earlier.txn != waiter.txn and CONFLICTS[earlier.strength][waiter.strength]:
-                yield earlier.txn
-
-    def _grant(self, key: bytes, row: _Row) -> None:
-        granted: list[Waiter] = []
-        still: list[Waiter] = []
-        for waiter in row.queue:
-            if row.blocked_by_holders(waiter.txn, waiter.strength) or any(
-                CONFLICTS[w.strength][waiter.strength] for w in still if w.txn != waiter.txn
-            ):
-                still.append(waiter)
-                if row.stops_all(waiter):
-                    break  # a release costs no more beside a thousand waiters than beside ten
-                continue
-            held = row.holders.get(waiter.txn)
-            row.holders[waiter.txn] = waiter.strength if held is None else max(held, waiter.strength)
-            row.wanted[waiter.strength] -= 1
-            waiter.granted = True
-            granted.append(waiter)
-        row.queue[: len(granted) + len(still)] = still
+    def _grant(self, key: bytes, queue: LockQueue[TxnId]) -> None:
+        granted = queue.free() if queue.wanted else []
+        for request in granted:
+            queue.remove(request)
+            _strengthen(queue, request.owner, request.mode)
         self.waiting -= len(granted)
-        if not still:
-            if not row.holders:
+        if not queue.wanted:
+            if not queue.holders:
                 del self._rows[key]
-            elif len(row.holders) == 1:
-                self._rows[key] = next(iter(row.holders.items()))
-        for waiter in granted:
-            waiter.on_grant()
+            elif len(queue.holders) == 1:
+                self._rows[key] = _holds(queue)[0]
+        for request in granted:
+            request.on_turn()
+        queue.report_change()
 
     def check(self) -> None:
         """Assert the table's invariant; for tests and simulation."""
         waiting = 0
         for key, row in self._rows.items():
-            if not isinstance(row, _Row):
+            if not isinstance(row, LockQueue):
                 continue
-            assert row.holders or row.queue, f"an empty row is kept: {key!r}"
-            assert row.wanted == [sum(w.strength is one for w in row.queue) for one in LockStrength]
-            holds = list(row.holders.items())
-            for position, (_, held) in enumerate(holds):
-                assert not any(CONFLICTS[held][s] for _, s in holds[position + 1 :]), key
-            for position, waiter in enumerate(row.queue):
+            assert row.holders, f"a row without a holder is kept: {key!r}"
+            for txn, held in _holds(row):
+                assert not row.is_held_against(txn, held), key
+            for request in row.requests():
                 waiting += 1
-                assert not waiter.granted
-                assert row.blocked_by_holders(waiter.txn, waiter.strength) or any(
-                    CONFLICTS[w.strength][waiter.strength] for w in row.queue[:position] if w.txn != waiter.txn
-                ), f"a waiter could go: {key!r}"
+                assert not row.is_free(request), f"a waiter could go: {key!r}"
         assert waiting == self.waiting
+
+
+def _strengthen(queue: LockQueue[TxnId], txn: TxnId, strength: int) -> None:
+    queue.hold(txn, max(queue.holders.get(txn, 0), 1 << strength))
+
+
+def _holds(queue: LockQueue[TxnId]) -> list[Hold]:
+    return [(txn, _STRENGTHS[bit]) for txn, bit in queue.holders.items()]

@@ -1,22 +1,29 @@
 """Everyone who waits for a lock on one node: for a row, a table or an advisory lock, from any process.
 
-A cycle among these waits is broken at the moment it closes; `txn.deadlock` finds those that span nodes. Advisory locks
-outlive transactions, so sessions hold them. In the graph a session is its negated process id, and it waits for its
-transaction.
+A short search breaks a cycle among these waits at the moment it closes. `txn.deadlock` finds those that span nodes, or
+that lie beyond its reach. Advisory locks outlive transactions, so sessions hold them. In the graph a session is its
+negated process id, and it waits for its transaction.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import islice
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import TxnId
-from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycle
+from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycles
 from shardforge.shard.locks.locks import LockStrength, LockTable
+from shardforge.shard.locks.queue import Request
+
+REACH_WAITS: Final = 16
+REACH_HOLDERS: Final = 8
+"""The short search follows at most `REACH_WAITS` waits, and this many holders from each."""
 
 
 class Wait:
@@ -27,30 +34,52 @@ class Wait:
         txn: TxnId,
         began_us: int,
         kind: str,
-        blockers: Callable[[bool], Iterable[TxnId]],
+        request: Request[Any],
         fail: Callable[[DatabaseError], None],
-        may_overtake: Callable[[], bool] | None = None,
-        overtake: Callable[[], None] | None = None,
+        overtake: Callable[[], None],
+        name_of: Callable[[Any], TxnId] = TxnId,
     ) -> None:
-        """`kind` is PostgreSQL's name of the wait event. The argument of `blockers` is `LockTable.blockers`' `every`.
+        """`kind` is PostgreSQL's name of the wait event. `overtake` moves the request to the head of its queue.
 
-        A wait that is blocked only by other waiters may offer to `overtake` them, which ends a deadlock without a
-        victim.
+        `name_of` gives the transaction or session of a lock's owner, or 0 if it has none.
         """
         self.txn = txn
         self.began_us = began_us
         self.kind = kind
-        self.blockers = blockers
+        self.request = request
         self.fail = fail
-        self.may_overtake = may_overtake
         self.overtake = overtake
         self.number = 0
         self.table: LockTable | None = None
+        self._name_of = name_of
 
-    def edge(self) -> Edge:
+    def blockers(self) -> list[TxnId]:
+        """All conflicting holders, and all conflicting waiters before it."""
+        return list(filter(None, map(self._name_of, self.request.queue.blockers(self.request))))
+
+    def may_overtake(self) -> bool:
+        """Whether it is queued, and no holder is in its way."""
+        request = self.request
+        return request.is_queued and not request.queue.is_held_against(request.owner, request.mode)
+
+    def edge(self, holders_max: int | None = None) -> Edge:
         """The wait as a search for deadlocks sees it now."""
-        overtakes = self.may_overtake is not None and self.may_overtake()
-        return Edge(self.txn, list(self.blockers(False)), self.number, self.began_us, overtakes)
+        request, overtakes = self.request, self.may_overtake()
+        blockers: list[TxnId] = []
+        if overtakes:
+            waiters = map(self._name_of, request.queue.waiters_against(request, every=False))
+            blockers += [waiter for waiter in waiters if waiter != self.txn]  # all without a transaction are 0
+        elif request.is_queued:
+            holders = islice(request.queue.holders_against(request.owner, request.mode), holders_max)
+            blockers += filter(None, map(self._name_of, holders))
+        return Edge(self.txn, blockers, self.number, self.began_us, overtakes)
+
+    def group(self) -> int:
+        """A number that it shares with the node's waits for the same holders, or 0."""
+        request, queue = self.request, self.request.queue
+        if not request.is_queued or self.may_overtake() or queue.holds_against(request.owner, request.mode):
+            return 0
+        return queue.number << 4 | request.mode
 
 
 class LockWaits:
@@ -60,7 +89,12 @@ class LockWaits:
         self._waits: dict[TxnId, list[Wait]] = {}
         self.numbered: dict[int, Wait] = {}
         """All waits by their numbers, oldest first."""
-        self.last_number = 0
+        self.unsearched: dict[int, Wait] = {}
+        """The waits that may have closed a cycle since `txn.deadlock` has last taken them from here."""
+        self._suspects: dict[int, Wait] = {}
+        """The waits from which the short search has yet to start. The end of one deadlock may close another."""
+        self._is_searching = False
+        self._last_number = 0
         self.begun = asyncio.Event()
         """Set whenever a wait begins."""
         self.deadlocks = 0
@@ -113,7 +147,7 @@ class LockWaits:
 
         waiter = table.enqueue(key, holder, strength, lambda: finish(None))
         kind = "advisory" if holder < 0 else "transactionid"
-        wait = Wait(txn, began_us, kind, lambda every: table.blockers(waiter, every=every), finish)
+        wait = Wait(txn, began_us, kind, waiter.request, finish, partial(table.overtake, waiter))
         wait.table = table
         self.begin(wait)
         return withdraw
@@ -128,18 +162,45 @@ class LockWaits:
 
     def begin(self, wait: Wait) -> None:
         """Enter a wait, and break the deadlocks that it closes on this node. It may be their victim."""
-        self.last_number += 1
-        wait.number = self.last_number
+        self._last_number += 1
+        wait.number = self._last_number
         self.numbered[wait.number] = wait
         self._waits.setdefault(wait.txn, []).append(wait)
         self.begun.set()
-        while cycle := find_cycle([wait.txn], self.edges):
-            self.resolve(choose_victim(cycle), [edge.waiter for edge in cycle])
+        wait.request.queue.number = wait.request.queue.number or wait.number
+        wait.request.on_change = partial(self._suspect, wait)
+        self._suspect(wait)
+
+    def _suspect(self, wait: Wait) -> None:
+        self.unsearched[wait.number] = self._suspects[wait.number] = wait
+        if self._is_searching:
+            return
+        self._is_searching = True
+        try:
+            while self._suspects:
+                txn = self._suspects.popitem()[1].txn
+                while cycle := self._cycle_near(txn):
+                    self.resolve(choose_victim(cycle), [edge.waiter for edge in cycle])
+        finally:
+            self._is_searching = False
+
+    def _cycle_near(self, start: TxnId) -> list[Edge]:
+        left = REACH_WAITS
+
+        def edges_of(waiter: TxnId) -> list[Edge]:
+            nonlocal left
+            waits = self.of(waiter)[:left]
+            left -= len(waits)
+            return [wait.edge(REACH_HOLDERS) for wait in waits] + self.session_edges(waiter)
+
+        return next(find_cycles([start], edges_of), [])
 
     def end(self, wait: Wait) -> bool:
         """Remove a wait. Return False if it was removed before."""
         if self.numbered.pop(wait.number, None) is None:
             return False
+        self.unsearched.pop(wait.number, None)
+        wait.request.on_change = None
         own = self._waits[wait.txn]
         own.remove(wait)
         if not own:
@@ -151,8 +212,9 @@ class LockWaits:
         wait = self.numbered.get(victim.number)
         if wait is None or wait.txn != victim.waiter:
             return
-        if victim.overtakes and wait.overtake is not None:
-            wait.overtake()
+        if victim.overtakes:
+            if wait.may_overtake():
+                wait.overtake()
             return
         self.deadlocks += 1
         wait.fail(_deadlock(cycle, wait.txn))
@@ -162,11 +224,9 @@ class LockWaits:
         """The waits of a transaction on this node."""
         return self._waits.get(txn, ())
 
-    def edges(self, waiter: TxnId) -> list[Edge]:
-        """The waits of a transaction or a session, as far as this node knows them."""
-        if waiter >= 0:
-            return [wait.edge() for wait in self.of(waiter)]
-        txn = self.transaction_of(-waiter)
+    def session_edges(self, waiter: TxnId) -> list[Edge]:
+        """The edge to its transaction, if the waiter is a session of this process and has one."""
+        txn = self.transaction_of(-waiter) if waiter < 0 else None
         return [] if txn is None else [Edge(waiter, [txn], 0, 0, False)]
 
     @contextmanager

@@ -1,7 +1,7 @@
 """Table locks: PostgreSQL's eight modes, held to the end of the transaction.
 
 They keep DDL and statements on the same table apart: a statement takes ACCESS SHARE or ROW EXCLUSIVE before it runs, a
-DDL takes what PostgreSQL's takes. Sets of modes are bits of a number, and a table knows how often each mode is held, so
+DDL takes what PostgreSQL's takes. Sets of modes are bits of a number, and a `LockQueue` indexes a table's holders, so
 that the common statement pays a few look-ups however many hold the table. Requests queue first come, first served; a
 request that the owner's ACCESS EXCLUSIVE covers is free. `LockWaits` finds deadlocks: a waiter in a cycle goes ahead
 of the queue if nobody holds what it wants, or else the youngest transaction gets 40P01.
@@ -15,12 +15,15 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections import deque
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from operator import attrgetter
 from typing import Final, Protocol, TypeAlias
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
+from shardforge.shard.locks.queue import LockQueue, Request, is_before
 from shardforge.shard.locks.waits import LockWaits, Wait, lock_timeout
 
 
@@ -70,6 +73,7 @@ ANSWER_MS: Final = 100
 
 Ticket: TypeAlias = tuple[int, int]
 """A request's place in the queues of all processes: a rank, below 0 if it goes ahead, and a timestamp."""
+_TICKET: Final = attrgetter("ticket")
 
 
 def modes_of(bits: int) -> list[TableLockMode]:
@@ -113,17 +117,18 @@ class Waiter:
         self.mode = mode
         self.ticket = ticket
         self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.outlasts: list[LockOwner] | None = [] if outlasts else None
-        """The holders whose end this waiter awaits, if it wants no lock itself."""
+        self.outlasts = outlasts
+        """Whether it wants no lock, but awaits the end of the present holders. It then has a queue of its own."""
         self.on_advance: Callable[[], None] = _nothing
         """Called when it has got a better ticket to end a deadlock."""
         self.turn: asyncio.Future[None] | None = None
         """The future of `TableLocks.until_free`."""
         self.wait: Wait | None = None
 
-    def bars(self, mode: TableLockMode) -> bool:
-        """Whether a later request has to wait behind it."""
-        return self.mode in CONFLICTS[mode] and self.outlasts is None
+    def request(self) -> Request[LockOwner]:
+        """Its entry in the queue."""
+        assert self.wait is not None, "it was queued"
+        return self.wait.request
 
     def fail(self, error: Exception) -> None:
         """End the wait with an error, unless it is over."""
@@ -149,46 +154,24 @@ class Everywhere(Protocol):
         ...
 
 
-class _TableState:
-    __slots__ = ("counts", "granted", "holders", "queue")
+def _transaction_of(owner: LockOwner) -> TxnId:
+    return owner.transaction or TxnId(0)
 
-    def __init__(self) -> None:
-        self.holders: dict[LockOwner, int] = {}
-        self.counts = [0] * len(_CONFLICT_BITS)
-        """The number of holders of each mode."""
-        self.granted = 0
-        """The modes that anybody holds."""
-        self.queue: deque[Waiter] = deque()
 
-    def grant(self, owner: LockOwner, mode: int) -> int:
-        """Let the owner hold the mode too; all that it holds now."""
-        before = self.holders.get(owner, 0)
-        after = before | 1 << mode
-        if after != before:
-            self.holders[owner] = after
-            self.counts[mode] += 1
-            self.granted |= 1 << mode
-        return after
-
-    def release(self, owner: LockOwner, kept: int = 0) -> None:
-        """The owner holds nothing any more but the modes `kept`."""
-        bits, mode = self.holders.pop(owner) & ~kept, 0
-        if kept:
-            self.holders[owner] = kept
-        while bits:
-            if bits & 1:
-                self.counts[mode] -= 1
-                if not self.counts[mode]:
-                    self.granted &= ~(1 << mode)
-            bits >>= 1
-            mode += 1
+def _serve(state: LockQueue[LockOwner]) -> None:
+    for request in state.free():
+        request.on_turn()
+    state.report_change()
 
 
 class TableLocks:
     """Every table lock of the process."""
 
     def __init__(self) -> None:
-        self._tables: dict[int, _TableState] = {}
+        self._tables: dict[int, LockQueue[LockOwner]] = {}
+        self._ticketed: dict[int, list[Waiter]] = {}
+        """The waiters with tickets in each table's queue, in their order."""
+        self._outlasting: dict[int, list[Waiter]] = {}
         self.exclusive = 0
         """The number of tables locked in ACCESS EXCLUSIVE mode, which others may not even read."""
         self.waits = LockWaits()
@@ -198,7 +181,7 @@ class TableLocks:
 
     def is_used(self, table: int) -> bool:
         """Whether anybody holds or wants a lock on it."""
-        return table in self._tables
+        return table in self._tables or table in self._outlasting
 
     def bars_writers(self, table: int) -> bool:
         """Whether somebody holds a lock that keeps writers out."""
@@ -212,43 +195,36 @@ class TableLocks:
     def try_acquire(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Take the lock in this process, if that needs no waiting."""
         number: int = mode  # compiled code computes slowly with the members of an enumeration
-        if owner.held.get(table, 0) & (1 << number | _ALL):
+        held = owner.held.get(table, 0)
+        if held & (1 << number | _ALL):
             return True
         state = self._tables.get(table)
         if state is None:
-            state = self._tables[table] = _TableState()
-        elif (state.granted & _CONFLICT_BITS[number] or state.queue) and self._blocked(state, owner, mode):
+            state = self._tables[table] = LockQueue(_CONFLICT_BITS)
+        elif (state.granted | state.wanted) & _CONFLICT_BITS[number] and self.is_blocked(owner, table, mode):
             return False
-        owner.held[table] = state.grant(owner, number)
+        owner.held[table] = held = held | 1 << number
+        state.hold(owner, held)
         if 1 << number == _ALL:
             self.exclusive += 1
         return True
 
     def grant(self, owner: LockOwner, table: int, mode: TableLockMode) -> None:
         """Let the owner hold a lock, whoever else does."""
-        state = self._tables.setdefault(table, _TableState())
+        state = self._tables.setdefault(table, LockQueue(_CONFLICT_BITS))
         if mode == TableLockMode.ACCESS_EXCLUSIVE and not state.granted & _ALL:
             self.exclusive += 1
-        owner.held[table] = state.grant(owner, mode)
+        owner.held[table] = held = owner.held.get(table, 0) | 1 << mode
+        state.hold(owner, held)
 
     def is_blocked(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Whether a request would have to wait in this process."""
-        return table in self._tables and self._blocked(self._tables[table], owner, mode)
+        state = self._tables.get(table)
+        return state is not None and (state.is_held_against(owner, mode) or state.first_in_way(owner, mode) is not None)
 
-    def _blocked(self, state: _TableState, owner: LockOwner, mode: TableLockMode) -> bool:
-        if any(True for _ in self._conflicting_holders(state, owner, mode)):
-            return True
-        # An owner that already holds the table would wait for itself behind the queue: it goes first.
-        if owner in state.holders:
-            return False
-        return any(waiter.bars(mode) for waiter in state.queue)
-
-    def _conflicting_holders(self, state: _TableState, owner: LockOwner, mode: TableLockMode) -> Iterator[LockOwner]:
-        conflicts = _CONFLICT_BITS[mode]
-        if state.granted & conflicts:
-            for holder, modes in state.holders.items():
-                if holder is not owner and modes & conflicts:
-                    yield holder
+    def is_awaited(self, owner: LockOwner, table: int) -> bool:
+        """Whether a waiter in this process conflicts with what the owner holds of a table."""
+        return table in owner.held and self._tables[table].first_waiting_for(owner) is not None
 
     async def acquire(
         self,
@@ -309,38 +285,47 @@ class TableLocks:
     def enqueue(self, waiter: Waiter) -> None:
         """Put a request into its queue. If it was granted before, it gives the lock back and has its place again."""
         owner, table = waiter.owner, waiter.table
-        state = self._tables.setdefault(table, _TableState())
-        self._place(state, waiter, ahead=owner in state.holders)
-        owner.waiting_for = waiter
-        if waiter.outlasts is None:
-            self.release(owner, table, ~(1 << waiter.mode))
+        state: LockQueue[LockOwner] = LockQueue(_CONFLICT_BITS)
+        if not waiter.outlasts:
+            state = self._tables.setdefault(table, state)
+        elif table in self._tables:
+            for holder in self._tables[table].holders_against(owner, waiter.mode):
+                state.hold(holder, _ALL)
+        request = Request(state, owner, waiter.mode.value, partial(self._on_turn, waiter))
+        overtake = partial(self._overtake, waiter)
+        wait = Wait(_transaction_of(owner), owner.began_us, "relation", request, waiter.fail, overtake, _transaction_of)
+        waiter.wait, owner.waiting_for = wait, waiter
+        self._place(waiter, state.first_waiting_for(owner))
+        if waiter.outlasts:
+            _serve(state)
         else:
-            waiter.outlasts = list(self._conflicting_holders(state, owner, waiter.mode))
-        waiter.wait = Wait(
-            owner.transaction or TxnId(0),
-            owner.began_us,
-            "relation",
-            lambda _every: [other.transaction for other in self.blockers(owner) if other.transaction is not None],
-            waiter.fail,
-            lambda: not self._still_waits(state, waiter, []),
-            lambda: self._overtake(state, waiter),
-        )
-        self.waits.begin(waiter.wait)
-        if waiter.outlasts is not None:
-            self._wake(table)
+            self.release(owner, table, ~(1 << waiter.mode))
+        self.waits.begin(wait)
 
-    def _place(self, state: _TableState, waiter: Waiter, *, ahead: bool) -> None:
-        """Insert a waiter as far ahead, or as far behind, as the order of tickets allows."""
-        first, last, ticket = 0, len(state.queue), waiter.ticket
-        if ticket is not None:
-            ahead = ahead or ticket[0] < 0
-            for place, other in enumerate(state.queue):
-                if other.ticket is not None:
-                    if other.ticket > ticket:
-                        last = place
-                        break
-                    first = place + 1
-        state.queue.insert(first if ahead else last, waiter)
+    def _place(self, waiter: Waiter, before: Request[LockOwner] | None) -> None:
+        """Queue a waiter as near to the position `before` as the order of tickets allows."""
+        state, ticket = waiter.request().queue, waiter.ticket
+        if waiter.outlasts:
+            self._outlasting.setdefault(waiter.table, []).append(waiter)
+        elif ticket is not None:
+            if ticket[0] < 0:
+                before = state.first()
+            ticketed = self._ticketed.setdefault(waiter.table, [])
+            index = bisect_right(ticketed, ticket, key=_TICKET)
+            if index and not is_before(ticketed[index - 1].request(), before):
+                before = state.after(ticketed[index - 1].request())
+            elif index < len(ticketed) and is_before(ticketed[index].request(), before):
+                before = ticketed[index].request()
+            ticketed.insert(index, waiter)
+        state.add(waiter.request(), before)
+
+    def _remove(self, waiter: Waiter) -> None:
+        waiter.request().queue.remove(waiter.request())
+        if waiter.outlasts or waiter.ticket is not None:
+            lists = self._outlasting if waiter.outlasts else self._ticketed
+            lists[waiter.table].remove(waiter)
+            if not lists[waiter.table]:
+                del lists[waiter.table]
 
     def dequeue(self, waiter: Waiter) -> None:
         """End a request, whether it was granted or not."""
@@ -348,12 +333,14 @@ class TableLocks:
             self.waits.end(waiter.wait)
         if waiter.owner.waiting_for is waiter:
             waiter.owner.waiting_for = None
-            self._tables[waiter.table].queue.remove(waiter)
+            self._remove(waiter)
             self._wake(waiter.table)
 
     def is_free(self, waiter: Waiter) -> bool:
         """Whether the turn of a queued request has come."""
-        return waiter.owner.waiting_for is waiter and not waiter.future.done() and not self.blockers(waiter.owner)
+        if waiter.owner.waiting_for is not waiter or waiter.future.done():
+            return False
+        return waiter.request().queue.is_free(waiter.request())
 
     async def until_free(self, waiter: Waiter, seconds: float) -> bool:
         """As `is_free`, after waiting for it so long at most."""
@@ -372,7 +359,7 @@ class TableLocks:
         return True
 
     def _admit(self, waiter: Waiter) -> None:
-        if waiter.outlasts is None:
+        if not waiter.outlasts:
             self.grant(waiter.owner, waiter.table, waiter.mode)
         if not waiter.future.done():
             waiter.future.set_result(None)
@@ -382,44 +369,27 @@ class TableLocks:
         if waiter.ticket is None or waiter.ticket <= ticket:
             return False
         waiter.ticket = ticket
-        self._move_ahead(self._tables[waiter.table], waiter)
+        self._move_ahead(waiter)
         return True
 
-    def _overtake(self, state: _TableState, waiter: Waiter) -> None:
-        if waiter.owner.waiting_for is waiter:
-            if waiter.ticket is not None:
-                best = min([other.ticket[0] for other in state.queue if other.ticket is not None])
-                waiter.ticket = best - 1, waiter.ticket[1]
-            self._move_ahead(state, waiter)
-            waiter.on_advance()
+    def _overtake(self, waiter: Waiter) -> None:
+        if waiter.ticket is not None:
+            best = self._ticketed[waiter.table][0].ticket or waiter.ticket
+            waiter.ticket = best[0] - 1, waiter.ticket[1]
+        self._move_ahead(waiter)
+        waiter.on_advance()
 
-    def _move_ahead(self, state: _TableState, waiter: Waiter) -> None:
-        state.queue.remove(waiter)
-        self._place(state, waiter, ahead=True)
+    def _move_ahead(self, waiter: Waiter) -> None:
+        self._remove(waiter)
+        self._place(waiter, waiter.request().queue.first())
         self._wake(waiter.table)
-
-    def blockers(self, owner: LockOwner) -> list[LockOwner]:
-        """The owners that `owner` waits for: conflicting holders, and conflicting waiters before it."""
-        waiter = owner.waiting_for
-        if waiter is None:
-            return []
-        if waiter.outlasts is not None:
-            return list(waiter.outlasts)
-        state = self._tables[waiter.table]
-        found = list(self._conflicting_holders(state, owner, waiter.mode))
-        for other in state.queue:
-            if other is waiter:
-                break
-            if other.bars(waiter.mode):
-                found.append(other.owner)
-        return found
 
     def release_all(self, owner: LockOwner) -> None:
         """Give up every lock of the owner: its transaction is over."""
         for table in owner.held:
             state = self._tables[table]
-            self._release(state, owner)
-            if state.queue:
+            self._release(table, state, owner)
+            if state.wanted:
                 self._wake(table)
             elif not state.holders:
                 del self._tables[table]
@@ -442,50 +412,47 @@ class TableLocks:
         held = owner.held.get(table, 0)
         kept &= held
         if held != kept:
-            self._release(self._tables[table], owner, kept)
+            self._release(table, self._tables[table], owner, kept)
             if kept:
                 owner.held[table] = kept
             else:
                 del owner.held[table]
             self._wake(table)
 
-    def _release(self, state: _TableState, owner: LockOwner, kept: int = 0) -> None:
+    def _release(self, table: int, state: LockQueue[LockOwner], owner: LockOwner, kept: int = 0) -> None:
         before = state.granted & _ALL
-        state.release(owner, kept)
+        state.hold(owner, kept)
         if before and not state.granted & _ALL:
             self.exclusive -= 1
+        if not kept and table in self._outlasting:
+            for waiter in list(self._outlasting[table]):
+                waiter.request().queue.hold(owner, 0)
+                _serve(waiter.request().queue)
 
     def _wake(self, table: int) -> None:
         state = self._tables.get(table)
         if state is None:
             return
-        passed: list[Waiter] = []
-        while state.queue:
-            waiter = state.queue.popleft()
-            if self._still_waits(state, waiter, passed):
-                passed.append(waiter)
-            elif waiter.ticket is None:
-                self._admit(waiter)
-                waiter.owner.waiting_for = None  # it resumes later, but waits for nobody any more
-            else:
-                passed.append(waiter)
-                if waiter.turn is not None and not waiter.turn.done():
-                    waiter.turn.set_result(None)
-        state.queue.extend(passed)
-        if not state.holders and not state.queue:
+        if state.wanted:
+            _serve(state)
+        elif not state.holders:
             del self._tables[table]
 
-    def _still_waits(self, state: _TableState, waiter: Waiter, before: list[Waiter]) -> bool:
-        if waiter.outlasts is not None:
-            # Who has gone is forgotten at once, since a session's next transaction has the same owner.
-            waiter.outlasts = [holder for holder in waiter.outlasts if holder in state.holders]
-            return bool(waiter.outlasts)
-        held = any(True for _ in self._conflicting_holders(state, waiter.owner, waiter.mode))
-        return held or any(other.bars(waiter.mode) for other in before)
+    def _on_turn(self, waiter: Waiter) -> None:
+        if waiter.ticket is None:
+            self._remove(waiter)
+            self._admit(waiter)
+            waiter.owner.waiting_for = None  # it resumes later, but waits for nobody any more
+        elif waiter.turn is not None and not waiter.turn.done():
+            waiter.turn.set_result(None)
 
     def held(self) -> Iterator[tuple[object, int, TableLockMode, bool]]:
         """(owner's name, table, mode, granted) of every lock and waiter but notes. Others may run between two."""
-        for table, state in [one for one in self._tables.items() if one[0] > CATALOG]:
-            found = [(owner, mode, True) for owner, modes in state.holders.items() for mode in modes_of(modes)]
-            found += [(waiter.owner, waiter.mode, False) for waiter in state.queue]
+        for table in [one for one in dict.fromkeys([*self._tables, *self._outlasting]) if one > CATALOG]:
+            found: list[tuple[LockOwner, TableLockMode, bool]] = []
+            state = self._tables.get(table)
+            if state is not None:
+                found += [(owner, mode, True) for owner, modes in state.holders.items() for mode in modes_of(modes)]
+                found += [(request.owner, TableLockMode(request.mode), False) for request in state.requests()]
+            found += [(waiter.owner, waiter.mode, False) for waiter in self._outlasting.get(table, [])]
             yield from [(owner.name, table, mode, granted) for owner, mode, granted in found if not owner.noted]

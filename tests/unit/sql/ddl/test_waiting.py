@@ -64,15 +64,17 @@ async def test_no_writer_ever_waits_behind_a_concurrent_command(statement, use):
         await run(writer, "SET lock_timeout = 1")
         await each_of(older, "BEGIN", use)
         change = await waiting(changing, statement)
-        locks = changing.instance.catalog.locks
+
+        def is_awaited(session):
+            waiter = changing.lock_owner.waiting_for
+            return waiter is not None and session.lock_owner.transaction in waiter.wait.blockers()
+
         while not change.done():
             await run(writer, WRITER)
             await each_of(newer, "BEGIN", "LOCK TABLE whole IN ROW EXCLUSIVE MODE")
             await run(older, "COMMIT")
             older, newer = newer, older
-            await until(
-                lambda open_one=older: change.done() or open_one.lock_owner in locks.blockers(changing.lock_owner)
-            )
+            await until(lambda open_one=older: change.done() or is_awaited(open_one))
         await change
         assert await run(writer, "SELECT count(*) FROM pg_index WHERE NOT indisvalid") == [(0,)]
 

@@ -7,10 +7,6 @@ import asyncio
 import asyncpg
 import pytest
 
-from shardforge.ids import TxnId
-from shardforge.shard.locks import locks
-from shardforge.shard.locks.locks import LockStrength, LockTable
-from shardforge.shard.locks.waits import LockWaits
 from tests.pairs import pair
 from tests.peers import until
 
@@ -81,31 +77,3 @@ async def test_a_row_that_was_waited_for_is_tested_again() -> None:
         await until(lambda: len(both.node.instance.store.coordinator.waits))
         await one.execute("COMMIT")
         assert await waiting == "UPDATE 0"
-
-
-@pytest.mark.interpreted
-async def test_a_thousand_waiters_for_one_row_cost_no_more_each_than_ten(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Counted(tuple):
-        looks = 0
-
-        def __getitem__(self, at):
-            Counted.looks += 1
-            return super().__getitem__(at)
-
-    monkeypatch.setattr(locks, "CONFLICTS", Counted(locks.CONFLICTS))
-
-    async def looks_each(count: int) -> float:
-        table, waits, Counted.looks = LockTable(), LockWaits(), 0
-
-        async def update(txn: TxnId) -> None:
-            await waits.wait(table, b"row", txn, LockStrength.NO_KEY_UPDATE, 0)
-            table.release(b"row", txn)
-
-        table.acquire(b"row", TxnId(1), LockStrength.NO_KEY_UPDATE)
-        updates = asyncio.gather(*(update(TxnId(2 + number)) for number in range(count)))
-        await until(lambda: len(waits) == count)
-        table.release(b"row", TxnId(1))
-        await updates
-        return Counted.looks / count
-
-    assert await looks_each(1000) < 1.5 * await looks_each(10)

@@ -78,8 +78,9 @@ class StrongLocks:
                 return
         if refusal is not None and self._locks.is_blocked(owner, table, mode):
             raise refusal
-        # An owner that holds the table already would wait for itself behind the queue.
-        ticket = -(table in owner.held), await self._catalog.coordinator.oracle.next()
+        timestamp = await self._catalog.coordinator.oracle.next()
+        # Behind a waiter that waits for this owner, the owner would wait for itself.
+        ticket = -self._locks.is_awaited(owner, table), timestamp
         await self._wait(Waiter(owner, table, mode, ticket), timeout_ms, refusal)
 
     async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
@@ -119,7 +120,7 @@ class StrongLocks:
         if waiter.owner.releasing is not None:  # a release that a request has overtaken would be ignored
             await asyncio.wait({waiter.owner.releasing})
         try:
-            if waiter.outlasts is not None:
+            if waiter.outlasts:
                 await self._until_free(holding, waiter, Step.OUTLAST)
                 self._locks.take(waiter)
                 return

@@ -138,7 +138,7 @@ def waiting_transaction(instance: Instance, process_id: int) -> int:
 
 
 async def _blockers(instance: Instance, txn: int) -> list[int]:
-    return [blocker for wait in instance.advisory.waits.of(TxnId(txn)) for blocker in wait.blockers(True)]
+    return [blocker for wait in instance.advisory.waits.of(TxnId(txn)) for blocker in wait.blockers()]
 
 
 async def _search(instance: Instance, txn: int) -> bool:
