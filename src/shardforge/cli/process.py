@@ -117,6 +117,7 @@ class Child:
         self._listener = node.server.listener
         self._line = line
         self._links = Links(self._clients, self._is_spared)
+        self._links.on_report = self._release_clients
         self._intake: Intake | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         if self._listener.holds_clients:
@@ -157,8 +158,11 @@ class Child:
         else:
             listener.hand_on = self._links.hand_on
             self._links.add(link)
-            if len(self._links) + 1 >= self._node.config.cluster.processes_used:
-                listener.release_clients()
+
+    def _release_clients(self) -> None:
+        """Hold no clients once all processes have reported. After a restart of this one alone, the others have many."""
+        if len(self._links) + 1 >= self._node.config.cluster.processes_used:
+            self._listener.release_clients()
 
     async def _report_exit(self, incarnation: int) -> None:
         assert self._node.services is not None, "started"

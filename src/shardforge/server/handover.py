@@ -26,6 +26,8 @@ PATIENCE_SECONDS = 1.0
 """A process that leaves a client waiting for so long gets no more until it has taken one."""
 AT_ONCE_MAX = 64
 """The most clients that are taken in one pass of the event loop."""
+LINK_BYTES = 1024 * 1024
+"""The send buffer of a link, if the system allows it. Linux charges 768 bytes for each client on its way."""
 
 log = logging.getLogger("shardforge.listener")
 
@@ -39,6 +41,7 @@ class Share:
     present: int = 0
     progress_at: float = 0.0
     """When it last took a client, or had none to take."""
+    has_reported: bool = False
 
     @property
     def clients(self) -> int:
@@ -59,7 +62,7 @@ class Share:
         """The process reports."""
         if taken != self.taken:
             self.progress_at = now
-        self.taken, self.present = taken, present
+        self.taken, self.present, self.has_reported = taken, present, True
 
 
 class Links:
@@ -70,13 +73,16 @@ class Links:
         self._clients = clients
         self._is_spared = is_spared
         self._shares: dict[socket.socket, Share] = {}
+        self.on_report: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
-        return len(self._shares)
+        """How many processes have reported their clients."""
+        return sum(share.has_reported for share in self._shares.values())
 
     def add(self, link: socket.socket) -> None:
         """A process is ready for clients."""
         link.setblocking(False)
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LINK_BYTES)
         self._shares[link] = Share()
         asyncio.get_running_loop().add_reader(link, self._read, link)
 
@@ -90,6 +96,7 @@ class Links:
         if said:  # whole reports, of which the last one counts
             taken, present = REPORT.unpack(said[-REPORT.size :])
             self._shares[link].hear(taken, present, asyncio.get_running_loop().time())
+            asyncio.get_running_loop().call_soon(self.on_report)
         else:
             self._end(link)
 
@@ -100,23 +107,24 @@ class Links:
         link.close()
 
     def hand_on(self, client: socket.socket) -> bool:
-        """Give a client to the process with the fewest. False: that is this one, or the other cannot take it.
+        """Give a client to the process with the fewest. False: that is this one, or no better one can take it.
 
         Among equals it is another one, because a first process may also be the controller.
         """
         now = asyncio.get_running_loop().time()
-        willing = [link for link, share in self._shares.items() if not share.hangs(now)]
-        link = min(willing, key=lambda one: self._shares[one].clients, default=None)
+        for link in [link for link, share in self._shares.items() if share.hangs(now)]:
+            self._read(link)  # amid a burst, this process may be the one that is late
         own = max(self._clients(), NO_ROOM - 1 if self._is_spared() else 0)
-        if link is None or self._shares[link].clients > own:
-            return False
-        try:
-            socket.send_fds(link, [b"c"], [client.fileno()])
-        except OSError as error:  # it reads no more, or has just ended
-            log.warning("a client could not be handed to another process: %s", error.strerror or error)
-            return False
-        self._shares[link].hand(now)
-        return True
+        willing = [link for link, share in self._shares.items() if share.clients <= own and not share.hangs(now)]
+        for link in sorted(willing, key=lambda one: self._shares[one].clients):
+            try:
+                socket.send_fds(link, [b"c"], [client.fileno()])
+            except OSError as error:  # it reads no more, or has just ended
+                log.warning("a client could not be handed to another process: %s", error.strerror or error)
+            else:
+                self._shares[link].hand(now)
+                return True
+        return False
 
     def close(self) -> None:
         """Hand on nobody any more."""

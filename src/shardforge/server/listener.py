@@ -21,6 +21,7 @@ import socket
 import ssl
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol, cast
 
 from shardforge.errors import NetworkError
@@ -104,6 +105,20 @@ class _ByAlpn(asyncio.Protocol):
             protocol.connection_made(transport)
 
 
+class _Arrival(asyncio.Protocol):
+    """A client's connection until it is made. It stops counting as an arrival just when its protocol counts it."""
+
+    def __init__(self, protocol: Callable[[], asyncio.Protocol], arrived: Callable[[], None]) -> None:
+        self._protocol = protocol
+        self._arrived = arrived
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._arrived()
+        protocol = self._protocol()
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+
+
 class Listener:
     """Accepts connections on one address. `silence_seconds` is what a client has for its first byte.
 
@@ -119,6 +134,8 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
         self._adoptions: set[asyncio.Task[None]] = set()
+        self.arriving: set[socket.socket] = set()
+        """The PostgreSQL clients that stay in this process, and whose connection or TLS is still being set up."""
         self.takes_clients = True
         """False: only other nodes may connect."""
         self.holds_clients = False
@@ -146,6 +163,7 @@ class Listener:
         """Serve a client that another process of this machine has accepted."""
         if self._sockets:
             self._wait(sock)
+            self._look(sock)  # it has spoken already, and must count before the next report
         else:  # closed meanwhile
             sock.close()
 
@@ -245,6 +263,9 @@ class Listener:
         if protocol is None:
             sock.close()
             return
+        if is_clients(said):
+            self.arriving.add(sock)
+            protocol = partial(_Arrival, protocol, partial(self.arriving.discard, sock))
         task = asyncio.get_running_loop().create_task(self._adopt(sock, protocol, tls))
         self._adoptions.add(task)
         task.add_done_callback(self._adoptions.discard)
@@ -275,6 +296,8 @@ class Listener:
         except BaseException:
             sock.close()
             raise
+        finally:
+            self.arriving.discard(sock)
 
 
 def _lowered(sock: socket.socket) -> socket.socket:

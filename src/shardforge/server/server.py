@@ -55,8 +55,8 @@ class Server:
         self._tls, self._callers.tls = tls, None if tls is None else tls.context
 
     def client_count(self) -> int:
-        """How many clients are connected."""
-        return len(self.connections)
+        """How many clients are connected, or about to be."""
+        return len(self.connections) + (0 if self.listener is None else len(self.listener.arriving))
 
     def _connection(self, tls: bool) -> Connection:
         return Connection(self.sessions, self.connections, offered_tls=self._tls, tls=tls)

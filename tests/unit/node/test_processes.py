@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,8 +21,9 @@ from shardforge.config import MIB, Config, ConfigError, load
 from shardforge.config.resources import core_count, fitting_processes
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
-from shardforge.server.handover import NO_ROOM, Intake, Links, Share
+from shardforge.server.handover import NO_ROOM, REPORT, Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
+from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
 from shardforge.storage import process_folders
 from shardforge.storage.layout import DataDirectory, ShardMetadata
@@ -202,6 +204,9 @@ class Process:
         postgres = lambda _: Served(name, self.clients)  # noqa: E731
         self.listener = Listener(Callers(postgres, lambda: Served(name, self.clients)), 60)
 
+    def count(self) -> int:
+        return Server.client_count(SimpleNamespace(connections=self.clients, listener=self.listener))
+
 
 class Machine:
     """Two processes, of which the first accepts all."""
@@ -210,10 +215,10 @@ class Machine:
         self.first, self.second = Process(b"1"), Process(b"2")
         near, far = socket.socketpair()
         self.is_spared = False
-        self.links = Links(lambda: len(self.first.clients), lambda: self.is_spared)
+        self.links = Links(self.first.count, lambda: self.is_spared)
         self.first.listener.hand_on = self.links.hand_on
         self.links.add(near)
-        self.intake = Intake(far, self.second.listener.take, lambda: len(self.second.clients))
+        self.intake = Intake(far, self.second.listener.take, self.second.count)
         self.port = 0
         self.writers: list[tuple[str, asyncio.StreamWriter]] = []
 
@@ -257,6 +262,48 @@ async def test_a_client_goes_to_the_process_with_the_fewest(loop: str) -> None:
         await until(lambda: not share.clients)
         assert [await two.client() for _ in range(5)] == ["2", "2", "2", "2", "1"]
         assert await two.client(b"SFPEER1\n") == "1", "another node"
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize("is_held", [False, True])
+async def test_a_burst_of_clients_is_spread(loop: str, *, is_held: bool) -> None:
+    async with machine() as two:
+        first = two.first.listener
+        first.holds_clients = is_held
+        clients = asyncio.gather(*(two.client() for _ in range(40)))
+        await until(lambda: len(first._held) == 40 * is_held)
+        first.release_clients()
+        assert (await clients).count("1") == 20
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_clients_count_while_their_tls_is_set_up(loop: str) -> None:
+    async with machine() as two:
+        for process in (two.first, two.second):
+            process.listener._callers.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        writers = [(await asyncio.open_connection("127.0.0.1", two.port))[1] for _ in range(10)]
+        for writer in writers:
+            writer.write(b"\x16")
+        [share] = two.links._shares.values()
+        await until(lambda: share.taken + len(two.first.listener._adoptions) == 10)
+        counts = two.first.count(), share.clients
+        for writer in writers:
+            writer.close()
+        assert counts == (5, 5)
+        await until(lambda: not two.first.count() and not share.clients)
+
+
+async def test_a_process_is_judged_by_its_last_report_although_that_is_unread() -> None:
+    links, (near, far) = Links(lambda: 9, lambda: False), socket.socketpair()
+    with far, socket.socket() as client:
+        links.add(near)
+        assert not links, "held clients wait for its first report"
+        links._shares[near].hand(asyncio.get_running_loop().time() - 60)
+        links._shares[near].handed += 1
+        far.send(REPORT.pack(1, 1))
+        assert all(links.hand_on(client) for _ in range(8))
+        assert len(links) == 1
+        links.close()
 
 
 @pytest.mark.parametrize("loop", LOOPS)
@@ -340,4 +387,4 @@ async def test_a_process_that_takes_nobody_does_not_hold_clients_up(loop: str) -
                 while True:
                     link.send(b"c" * 65536)  # as if it had been given many
             two.links._shares[link].handed = -1  # fewer than any other has
-            assert await two.client() == "1"
+            assert [await two.client() for _ in range(2)] == ["2", "1"]
