@@ -241,12 +241,13 @@ def main() -> None:
                 release.apply(**VALUES, processes=options.processes)
                 live(release, steps, outage=outage)
         if "upgrade" in options.steps:
-            plane.add_namespace("previous", "baseline")  # the pods of that chart are not restricted
+            plane.add_namespace("previous", "restricted")
             with kubelet(plane, "previous", old := folder / "previous") as stand_in:
                 unpack_previous_release(old)
                 stand_in.checkouts["shardforge:previous"] = old
                 release = Release(plane, stand_in, old, cert_manager=False)
-                release.apply(old / CHART.relative_to(ROOT), image="shardforge:previous", certsSecret="tls")
+                chart = old / CHART.relative_to(ROOT)
+                release.apply(chart, image="shardforge:previous", certsSecret="tls", processes=options.processes)
                 live(release, [upgrade])
 
 

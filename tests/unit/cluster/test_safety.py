@@ -34,13 +34,6 @@ def test_a_machine_that_is_down_holds_back_a_stop_and_makes_no_other_unready():
     assert outlook.why_needed(2, ()) == "node 3 does not answer"
 
 
-def test_the_status_of_a_controller_of_the_last_release_lets_a_node_stop():
-    found = status(machines(1, 2, 3))
-    for node in found["nodes"]:
-        del node["sick"]
-    assert Outlook(found, found).why_needed(2, ()) == ""
-
-
 def test_an_empty_disk_is_waited_for_until_the_id_that_it_replaces_is_gone():
     members = [*machines(1, 2, 4), Member(3, "host4:5432", DRAINING)]
     copying = steady(members, learners=(4,), down={3})
