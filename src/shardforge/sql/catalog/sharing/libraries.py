@@ -1,7 +1,7 @@
 """Which library ICU the stored keys of a table need, as far as its descriptor tells. PURE.
 
-Releases up to 0.4.0 recorded no digest, and a node of 0.4.0 drops the digests of a table that it alters. Such keys are
-*unchecked* until `ddl.indexes.libraries` has compared them with the rows.
+Releases up to 0.4.0 recorded no digest.
+Their keys are *unchecked* until `ddl.indexes.libraries` has compared them with the rows.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ class LibraryChecks:
             await self._instance.clock.sleep(pause)
             pause, barrier = min(2 * pause, _PAUSE_SECONDS_MAX), self._block_statements(oid)
         self._running.remove(oid)
-        self._consider(database, oid)  # a node of the previous release may have dropped the digests again
+        self._consider(database, oid)  # the table may have changed during the check
 
     async def _attempt(self, database: int, oid: TableId, barrier: LockOwner) -> bool:
         """Check a table once, and then let its statements go on. Return False if the check has failed."""
