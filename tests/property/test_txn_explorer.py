@@ -241,9 +241,9 @@ class Exploration:
         """Write keys that no row has, as COPY does."""
         keys = [key for key in self.random.sample(KEYS, self.random.randint(1, len(KEYS))) if key not in story.writes]
         taken = await transaction.lock_new(keys)
-        story.bases.update({key: taken.get(key) for key in keys})
-        new = [key for key in keys if key not in taken]
-        transaction.put_all([(key, story.name) for key in new])
+        new = keys if taken is None else keys[: keys.index(taken)]
+        story.bases.update(dict.fromkeys(new))
+        transaction.put_all([(key, story.name) for key in new], new)
         story.writes.update(new)
 
     async def statement(self, transaction, story: Story) -> None:

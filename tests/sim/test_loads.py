@@ -62,8 +62,9 @@ def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.
 @pytest.mark.mutant
 @pytest.mark.interpreted
 def test_rows_that_are_not_locked_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def unlocked(_: Transaction, __: Sequence[bytes]) -> dict[bytes, bytes]:
-        return {}
+    async def unlocked(_: Transaction, __: Sequence[bytes]) -> None:
+        return None
 
+    monkeypatch.setattr(Transaction, "_check_unique", lambda *_: None)
     monkeypatch.setattr(Transaction, "lock_new", unlocked)
     assert_noticed(minutes=0.04, workload="loads", faults=(), by="unique keys")

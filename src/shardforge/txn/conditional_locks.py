@@ -76,11 +76,11 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
         locked = await lock_in_turn(transaction, key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)
         if only_read and not locked.granted:
             return locked
-    if not locked.granted:
+    while not locked.granted:
         locked = await lock_in_turn(transaction, key, existing, WaitPolicy.BLOCK)
         if locked.value is None:  # two that both keep the weaker lock while they ask for the stronger would deadlock
             set_back(transaction, key, before)
-            locked = await lock_in_turn(transaction, key, whole, WaitPolicy.BLOCK)
+            locked = await lock_in_turn(transaction, key, whole, WaitPolicy.PROPOSE)
     if locked.value is None or key in transaction.writes.values:
         return locked
     if existing is not LockStrength.KEY_SHARE:

@@ -22,11 +22,13 @@ if TYPE_CHECKING:
 
 _WAIT_POLICIES: Final = {
     WaitPolicy.BLOCK: LockWaitPolicy.ALWAYS,
+    WaitPolicy.LEAVING: LockWaitPolicy.ALWAYS,
     WaitPolicy.ERROR: LockWaitPolicy.NEVER,
     WaitPolicy.SKIP: LockWaitPolicy.NEVER,
     WaitPolicy.PROPOSE: LockWaitPolicy.UNLESS_STAYING,
     WaitPolicy.NEW: LockWaitPolicy.UNLESS_STAYING,
     WaitPolicy.EXISTING: LockWaitPolicy.FOR_ROW,
+    WaitPolicy.FOUND: LockWaitPolicy.FOR_ROW,
 }
 
 
@@ -37,6 +39,20 @@ def holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
     """Whether the transaction has locked the row with this strength or a greater one. Locks on spans do not count."""
     held = transaction.locks.get(key)
     return held is not None and held.strength >= strength
+
+
+def may_write(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
+    """Whether the transaction holds the key with this strength, by a row lock or by a span."""
+    if holds(transaction, key, strength):
+        return True
+    spans = transaction.row_locks.spans
+    if spans is None:
+        return False
+    return transaction.may_be_intent(key) or any(kind[0] >= strength and spans[kind].covers(key) for kind in spans)
+
+
+def _needs_row(policy: WaitPolicy) -> bool:
+    return policy is WaitPolicy.EXISTING or policy is WaitPolicy.FOUND
 
 
 def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
@@ -51,7 +67,7 @@ def is_worth_locking_ahead(transaction: Transaction, key: bytes, wish: Wish) -> 
     locks = transaction.row_locks
     if transaction.coordinator.router.shard_of(key).local is not None or locks.is_ahead(key):
         return False
-    strength = LockStrength.NO_KEY_UPDATE if wish.is_proposal else wish.vacant
+    strength = LockStrength.NO_KEY_UPDATE if wish.present is None else wish.present
     if _has_written_and_holds(transaction, key, strength):
         return False
     if locks.remembered(key) is not None and holds(transaction, key, strength):
@@ -77,26 +93,30 @@ def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, p
     newest = locks.from_ahead(key, strength) if leader is None else leader.try_newest(key)
     if newest is None:
         return None
-    if existing and newest[1] is None and key not in transaction.locks and key not in transaction.writes.values:
+    if newest[1] is None and _needs_row(policy) and not _is_own(transaction, key):
         if leader is None:
             locks.restore(key)
-        return Locked(key, granted=False, value=None, changed=False)
+        return _gone(transaction, key, newest[0])
     if leader is not None and not (
         locks.try_enter(transaction, shard)
         and leader.try_lock(transaction.id, locks.next_step(), key, strength, newest[0])
     ):
         return None
+    if existing:
+        _note_by_key(transaction, key, strength)
     note_lock(transaction, key, strength, newest)
     return _as_seen(transaction, key, newest, strength, policy)
 
 
-async def lock_in_turn(transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked:
+async def lock_in_turn(
+    transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, *, may_wait: bool = True
+) -> Locked:
     """Lock one row by a call to its leader, and wait in the row's queue if the policy allows that.
 
     If another transaction holds the row and the policy forbids waiting, the result has the row's value but is not
-    granted.
+    granted. Without `may_wait`, it has no value either.
     """
-    wait = wait_policy(transaction, key, policy)
+    wait = wait_policy(transaction, key, policy) if may_wait else LockWaitPolicy.NEVER
     if policy is WaitPolicy.EXISTING and transaction.isolation is not Isolation.READ_COMMITTED:
         if await transaction.get(key) is None:
             return Locked(key, granted=False, value=None, changed=False)
@@ -117,11 +137,15 @@ def wait_policy(transaction: Transaction, key: bytes, policy: WaitPolicy) -> Loc
     """Translate a statement's policy into the one that the leader follows.
 
     The leader does not know the transaction's buffered writes. So it must not decide by the committed row whether to
-    wait for a key that the transaction has already locked or written.
+    wait for a key that the transaction has written.
     """
     wait = _WAIT_POLICIES[policy]
-    own = wait is not LockWaitPolicy.NEVER and (key in transaction.locks or key in transaction.writes.values)
-    return LockWaitPolicy.ALWAYS if own else wait
+    is_own = _is_own(transaction, key) if wait is LockWaitPolicy.FOR_ROW else key in transaction.writes.values
+    return LockWaitPolicy.ALWAYS if is_own and wait is not LockWaitPolicy.NEVER else wait
+
+
+def _is_own(transaction: Transaction, key: bytes) -> bool:
+    return key in transaction.locks or key in transaction.writes.values
 
 
 # ---- recording it, and what the transaction sees -------------------------------------------------
@@ -138,12 +162,20 @@ def note_row(
     if not granted:
         return _not_granted(transaction, key, newest, policy)
     before = transaction.locks.get(key)
+    if policy is WaitPolicy.EXISTING:
+        _note_by_key(transaction, key, strength)
     note_lock(transaction, key, strength, newest)
     locked = _as_seen(transaction, key, newest, strength, policy)
-    if policy is WaitPolicy.EXISTING and locked.value is None:
+    if locked.value is None and _needs_row(policy):
         set_back(transaction, key, before)
-        return Locked(key, granted=False, value=None, changed=False)
+        return Locked(key, granted=False, value=None, changed=locked.changed)
     return locked
+
+
+def _note_by_key(transaction: Transaction, key: bytes, strength: LockStrength) -> None:
+    before = transaction.locks.get(key)
+    if before is None or before.strength < strength:
+        transaction.row_locks.last_by_key = key, before
 
 
 def note_lock(transaction: Transaction, key: bytes, strength: LockStrength, newest: Entry) -> None:
@@ -162,8 +194,8 @@ def note_lock(transaction: Transaction, key: bytes, strength: LockStrength, newe
 def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: LockStrength, policy: WaitPolicy) -> Locked:
     """Return a locked row as the transaction sees it: its own write, or else the newest committed version.
 
-    Above READ COMMITTED a version that is newer than the snapshot raises 40001, with two exceptions. KEY SHARE asks
-    only that the row still exists. An INSERT at REPEATABLE READ gets the row, so that it can report the duplicate key.
+    Above READ COMMITTED a version that is newer than the snapshot raises 40001, with exceptions. KEY SHARE and LEAVING
+    ask only that the key still exists. An INSERT at REPEATABLE READ gets the row, so that it can report the duplicate.
     """
     version, value = newest
     values = transaction.writes.values
@@ -171,11 +203,19 @@ def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: Lock
         return Locked(key, granted=True, value=values[key], changed=False)
     changed = 0 < transaction.snapshot < version and not _is_in_own_index(transaction, key)
     if changed and transaction.isolation is not Isolation.READ_COMMITTED:
-        if strength is LockStrength.KEY_SHARE and value is not None:
+        if value is not None and (strength is LockStrength.KEY_SHARE or policy is WaitPolicy.LEAVING):
             return Locked(key, granted=True, value=value, changed=False)
         if policy is not WaitPolicy.NEW or value is None or transaction.isolation is Isolation.SERIALIZABLE:
             raise serialization_failure()
     return Locked(key, granted=True, value=value, changed=changed)
+
+
+def _gone(transaction: Transaction, key: bytes, version: int) -> Locked:
+    """Return a key that has no row, and is not locked. Above READ COMMITTED, a deletion since the snapshot is 40001."""
+    changed = 0 < transaction.snapshot < version
+    if changed and transaction.isolation is not Isolation.READ_COMMITTED:
+        raise serialization_failure()
+    return Locked(key, granted=False, value=None, changed=changed)
 
 
 def _is_in_own_index(transaction: Transaction, key: bytes) -> bool:
@@ -190,6 +230,8 @@ def _not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: Wa
     if policy is WaitPolicy.ERROR:
         raise TransactionError("could not obtain lock on row", "55P03")
     version, value = newest
+    if _needs_row(policy):
+        return _gone(transaction, key, version)
     if value is not None and policy is WaitPolicy.PROPOSE:
         return conflicting_row(transaction, key, version, value, held=False)
     if value is not None and transaction.isolation is Isolation.SERIALIZABLE and transaction.snapshot < version:

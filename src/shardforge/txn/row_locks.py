@@ -113,6 +113,11 @@ class RowLocks:
         self._versions_bytes = 0
         self.last_record: HeldLock | None = None
         """The value that was last put into `held`. Rows with the same strength and version share it, to save memory."""
+        self.last_by_key: tuple[bytes, HeldLock | None] | None = None
+        """The row that a change by key has locked last, and its lock before that.
+
+        A fast path that declines leaves its lock to the operator, which may have to give it back.
+        """
 
     # ---- where it is known -----------------------------------------------------------------------
 
@@ -192,6 +197,8 @@ class RowLocks:
                 # The commit that hid this row may have hidden many. They are asked for together again after it.
                 self.ahead_max = KEYS_A_CALL
                 self._ahead = {other: one for other, one in self._ahead.items() if one.is_known}
+        if self.returning is not None and wait is not LockWaitPolicy.NEVER:
+            await self.wait_until_freed()  # a lock on its way back would look like a part of a deadlock
         while True:
             shard = self._coordinator.router.shard_of(key)
             if self._returned:
@@ -357,6 +364,11 @@ class RowLocks:
         """Whether a row was asked for, and its turn has not come."""
         return self._ahead is not None and key in self._ahead
 
+    def is_in_use(self, key: bytes) -> bool:
+        """Whether a key that was asked for ahead has a row, or another holder."""
+        ahead = None if self._ahead is None else self._ahead.get(key)
+        return ahead is not None and (ahead.newest is None or ahead.newest[1] is not None)
+
     def from_ahead(self, key: bytes, strength: LockStrength) -> Entry | None:
         """The version of a row that is locked ahead with this strength. The caller notes it now."""
         rows = self._ahead
@@ -392,6 +404,7 @@ class RowLocks:
     def restore(self, key: bytes) -> None:
         """Have the leader hold a row no stronger than `held` says. A remote one hears of that in a moment."""
         held, shard = self.held.get(key), self._coordinator.router.shard_of(key)
+        self.last_by_key = None
         if self._versions:
             self._versions.pop(key, None)
         if self._ahead:

@@ -29,7 +29,11 @@ class WaitPolicy(enum.Enum):
     """The key is for a row to come: see `conditional_locks`."""
     NEW = "new"
     """The key is for a new row. A row that has it is given also where REPEATABLE READ does not see it."""
+    LEAVING = "leaving"
+    """Like BLOCK, for a key that a locked row gives up. It may be newer than the snapshot, if its index is."""
     EXISTING = "existing"
+    """Like FOUND, for a change by key. Above READ COMMITTED, the snapshot says whether there is a row."""
+    FOUND = "found"
     """Like BLOCK, but a key without a row is neither locked nor waited for."""
 
 

@@ -19,7 +19,8 @@ from typing import Final
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.lock_messages import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.txn.locking import is_worth_locking_ahead, try_lock_row
+from shardforge.txn.entry_locks import remote_wish
+from shardforge.txn.locking import holds, set_back, try_lock_row
 from shardforge.txn.row_locks import Serial
 from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction
@@ -42,12 +43,12 @@ def is_kept(transaction: Transaction, key: bytes) -> bool:
 
 def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[bytes, Wish]:
     """Those of a statement's keys that would take a call in their turn."""
-    return {
-        key: wish
-        for key, wish in each(rows.items())
-        if not (wish.vacant is LockStrength.KEY_SHARE and is_kept(transaction, key))
-        and is_worth_locking_ahead(transaction, key, wish)
-    }
+    wanted: dict[bytes, Wish] = {}
+    for key, wish in each(rows.items()):
+        is_settled = wish.vacant is LockStrength.KEY_SHARE and is_kept(transaction, key)
+        if not is_settled and (remote := remote_wish(transaction, key, wish)) is not None:
+            wanted.setdefault(*remote)
+    return wanted
 
 
 async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None) -> int | None:
@@ -73,10 +74,12 @@ async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, W
     for key, wish in each(referenced.items()):
         if is_kept(transaction, key) or transaction.has_changed(key):
             continue
+        before = transaction.locks.get(key)
         value = _try_share(transaction, key)
-        if value is not None and wish.named is not None and not is_kept(transaction, value):
+        if value is not None and wish.named is not None and not holds(transaction, value, wish.named):
             value = _try_share(transaction, value)
         if value is None:
+            set_back(transaction, key, before)  # an entry is not kept without its row (rule R11)
             break
         locks.referenced.add(key)
     locks.drop_ahead()
@@ -85,7 +88,7 @@ async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, W
 
 def _try_share(transaction: Transaction, key: bytes) -> bytes | None:
     """Lock a key for KEY SHARE without a call, and return its value. None: it has none, or a call is needed."""
-    lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+    lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
     return None if lock is None else lock.value
 
 

@@ -11,8 +11,8 @@ An asynchronous method suspends only if it has to wait. A method that begins wit
 instead, and its caller takes the asynchronous way. A method that "yields" lets other statements run meanwhile, so it
 must be called from preemptible code (`scheduler.yielding`).
 
-Invariant: a row is written only under a NO_KEY_UPDATE or UPDATE lock. An index entry is written *blind*, which means
-without a lock of its own, because the lock on its row protects it.
+Invariant: a row is written only under a NO_KEY_UPDATE or UPDATE lock, and a unique entry only under UPDATE. Any other
+index entry is written *blind*, which means without a lock of its own, because the lock on its row protects it.
 """
 
 from __future__ import annotations
@@ -24,8 +24,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.yielding import each, preemptible, yield_now, yield_point
-from shardforge.shard.calls.lock_messages import PLAIN
+from shardforge.scheduler.yielding import preemptible, yield_now, yield_point
 from shardforge.shard.calls.messages import LockWaitPolicy
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.locks.locks import LockStrength
@@ -35,14 +34,15 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.bulk.streamed import load
 from shardforge.txn.bulk.streaming import stream, undo_streamed
-from shardforge.txn.conditional_locks import lock_proposed, lock_vacant, proposal
+from shardforge.txn.conditional_locks import lock_vacant
 from shardforge.txn.escalation import escalate
-from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_in_turn, note_lock, set_back, try_lock_row
-from shardforge.txn.many_rows import lock_run, try_lock_rows
+from shardforge.txn.lock_batches import lock_portion
+from shardforge.txn.locking import may_write, note_lock, set_back, try_lock_row
+from shardforge.txn.many_rows import lock_run
 from shardforge.txn.point_reads import get_many, try_version, values_at
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
-from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks, try_fetch
+from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks
 from shardforge.txn.rows import Isolation, Locked, ReadSet, WaitPolicy
 from shardforge.txn.savepoints import Savepoints
 from shardforge.txn.states import TxnState, may_follow
@@ -53,11 +53,8 @@ if TYPE_CHECKING:
 
 ROW_BYTES_MAX = 256 * 1024 * 1024
 """The size of the largest row. A row travels in one command, which must fit into a log record of at most 1 GiB."""
-_PREFETCH_KEYS_MIN = 64
-"""When at least this number of rows is locked at once, their newest versions are first read in one batch."""
 _ROW_ERROR_CLASSES: Final = ("21", "22", "23", "44", "P0")
 """The classes of SQLSTATE that the contents of rows can cause, such as a violated constraint or a RAISE."""
-_WRITE_STRENGTH = LockStrength.NO_KEY_UPDATE
 
 
 class Definitions(Protocol):
@@ -287,9 +284,13 @@ class Transaction(Reader):
 
     # ---- locks -----------------------------------------------------------------------------------
 
-    async def lock(self, keys: Sequence[bytes], strength: LockStrength, policy: WaitPolicy) -> list[Locked]:
+    async def lock(
+        self, keys: Sequence[bytes], strength: LockStrength, policy: WaitPolicy, *, are_entries: bool = False
+    ) -> list[Locked]:
         """Lock the rows, in the order given, and return their newest values.
 
+        With `are_entries` the keys are unique entries, and the rows that they name are locked (`entry_locks`).
+        Under the policy NEW, the result ends with the first key that is taken.
         Raises 55P03 (NOWAIT, or the lock timeout), 40P01 (chosen as a deadlock's victim), and 40001 when a
         row changed after the snapshot of a REPEATABLE READ or SERIALIZABLE transaction.
         """
@@ -303,7 +304,8 @@ class Transaction(Reader):
             for start in range(0, len(keys), KEYS_A_CALL):
                 if start and not start % LOCKS_A_TURN:
                     await yield_now()
-                await self._lock_portion(keys, start, strength, policy, result)
+                if not await lock_portion(self, keys, strength, policy, are_entries, result):
+                    break
         finally:
             if not asked_by_statement:
                 self.row_locks.drop_ahead()
@@ -315,8 +317,7 @@ class Transaction(Reader):
 
         `before` counts the rows that the statement has locked so far. Raises 57P03 and 40001.
         """
-        if self._is_escalation_due():
-            await self._escalate()
+        await self.escalate_if_due()
         is_locked = await lock_run(self, keys, strength, before)
         await self.settle_locks()
         return is_locked
@@ -332,47 +333,8 @@ class Transaction(Reader):
         if self.definitions is not None and self.definitions.has_pending_ddl():
             await self.definitions.catch_up()
 
-    async def _lock_portion(
-        self, wanted: Sequence[bytes], start: int, strength: LockStrength, policy: WaitPolicy, result: list[Locked]
-    ) -> None:
-        """Lock the next `KEYS_A_CALL` keys from `wanted[start]` on, and append their rows to `result`.
-
-        When a row's leader is remote, the rows after it are asked for in the same round trip, ahead of their turn.
-        """
-        keys = wanted[start : start + KEYS_A_CALL]
-        if policy is WaitPolicy.BLOCK and (together := try_lock_rows(self, keys, strength)) is not None:
-            result += together
-            return
-        router, locks, proposes = self.coordinator.router, self.row_locks, policy is WaitPolicy.PROPOSE
-        wish = proposal(strength) if proposes else PLAIN[strength]
-        if len(keys) >= _PREFETCH_KEYS_MIN:
-            try_fetch(router, keys)
-        own: dict[bytes, bytes | None] = {}
-        if self.streamed is not None:
-            own = await self._locked_intents([key for key in keys if key not in self.writes.values], strength)
-        for place, key in enumerate(each(keys), start):
-            if key in own:
-                result.append(Locked(key, granted=True, value=own[key], changed=False))
-                continue
-            if (place < len(wanted) - 1 or locks.has_ahead or proposes) and is_worth_locking_ahead(self, key, wish):
-                coming = wanted[place : place + locks.ahead_max]
-                later = [one for one in each(coming) if is_worth_locking_ahead(self, one, wish)]
-                await locks.take_ahead(self, dict.fromkeys(later, wish))
-            if proposes:
-                result.append(await lock_proposed(self, key, strength))
-            else:
-                locked = try_lock_row(self, key, strength, policy) or await lock_in_turn(self, key, strength, policy)
-                result.append(locked)
-
-    async def _locked_intents(self, keys: Sequence[bytes], strength: LockStrength) -> dict[bytes, bytes | None]:
-        """Return the values of the transaction's intents on those keys that are locked strongly enough already."""
-        if self.row_locks.spans is None:
-            return await self.intents_on([key for key in keys if holds(self, key, strength)])
-        own = await self.intents_on(keys)
-        return {key: value for key, value in own.items() if strength <= _WRITE_STRENGTH or holds(self, key, strength)}
-
-    async def lock_new(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Lock the keys of rows that are about to be inserted, and return the values of those that have a row already.
+    async def lock_new(self, keys: Sequence[bytes]) -> bytes | None:
+        """Lock keys that are about to be inserted, and return None. Or stop at the first that is taken, and return it.
 
         Usually all keys are vacant, and leaders in this process lock them in one step. Raises what `lock` raises.
         """
@@ -382,9 +344,9 @@ class Transaction(Reader):
         if not rewrites and lock_vacant(self, self.coordinator, keys):
             if self.savepoints is not None:
                 self.savepoints.lock_log += [(key, None) for key in keys]
-            return {}
+            return None
         found = await self.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
-        return {lock.key: lock.value for lock in found if lock.value is not None}
+        return found[-1].key if found and found[-1].value is not None else None
 
     def try_lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy = WaitPolicy.BLOCK) -> Locked | None:
         """Lock one row at READ COMMITTED without waiting. Return None if the caller has to use `lock`."""
@@ -409,13 +371,18 @@ class Transaction(Reader):
         self._check_value(key, value)
         self.writes.set(key, value)
 
-    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Buffer writes and deletions, all or none. The caller has locked the rows, and that is not checked here."""
+    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]], unique: Sequence[bytes]) -> None:
+        """Buffer writes and deletions, all or none. `unique` has the rows and unique entries that come or go."""
+        self._check_unique(unique)
         for key, value in writes:
             self._check_write(key, blind=True)
             if value is not None:
                 self._check_value(key, value)
         self.writes.set_all(writes)
+
+    def _check_unique(self, keys: Sequence[bytes]) -> None:
+        for key in keys:
+            assert may_write(self, key, LockStrength.UPDATE), "a unique key is locked before it is written (rule R11)"
 
     def _check_value(self, key: bytes, value: bytes) -> None:
         """Refuse a row that is too large, and any row of a table while the disks are full."""
@@ -424,12 +391,13 @@ class Transaction(Reader):
         if len(value) > ROW_BYTES_MAX:
             raise QueryError(f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}", "54000")
 
-    async def load(self, keys: Sequence[bytes], source: Source) -> None:
+    async def load(self, keys: Sequence[bytes], unique: Sequence[bytes], source: Source) -> None:
         """Add new rows that stay in `source` until COMMIT sends them to their shards as files.
 
-        `keys` are the keys of the rows, which must be locked, and of their index entries. Until COMMIT these keys
+        `keys` are the keys of the rows and their entries, and `unique` is as in `put_all`. Until COMMIT these keys
         count as taken when the transaction locks them again, but their values cannot be read.
         """
+        self._check_unique(unique)
         if self.read_only or self.coordinator.frozen:
             for key in keys:
                 self._check_write(key, blind=True)
@@ -447,10 +415,7 @@ class Transaction(Reader):
             self.coordinator.check_thawed(key)
         if self.read_only and not self.writes_temporary:
             raise TransactionError("cannot write in a read-only transaction", "25006")
-        if not blind and self.row_locks.spans is None:
-            held = self.locks.get(key)
-            assert held is not None, "a row is locked before it is written"
-            assert held.strength >= _WRITE_STRENGTH, "the row lock is too weak to write"
+        assert blind or may_write(self, key, LockStrength.NO_KEY_UPDATE), "a row is locked before it is written"
 
     # ---- large transactions ----------------------------------------------------------------------
 
@@ -461,8 +426,12 @@ class Transaction(Reader):
         """
         if self.writes.large:
             await preemptible(stream(self.coordinator, self))
-            if self._is_escalation_due():
-                await self._escalate()
+            await self.escalate_if_due()
+
+    async def escalate_if_due(self) -> None:
+        """Turn row locks into spans if they are too many. A statement that keeps rows locked ahead calls it first."""
+        if self._is_escalation_due():
+            await self._escalate()
 
     def _is_escalation_due(self) -> bool:
         """Whether the transaction remembers too many keys. Escalation is put off while rows are locked ahead."""

@@ -204,7 +204,7 @@ class Applier:
             transaction.writes.rewrites = True  # no lock names the versions that become garbage
             async with aclosing(rows) as parts:
                 async for part in parts:
-                    transaction.put_all(list(part.items()))
+                    transaction.put_all(list(part.items()), ())  # nobody else writes at a standby
                     await transaction.stream()
             named = dict(definitions)
             if before.landing > before.applied > 0:  # a later step may still need what has landed

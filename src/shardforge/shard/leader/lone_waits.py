@@ -3,8 +3,7 @@
 The change stands in the row's queue under its own id, as any transaction does. So the order of waiters, `pg_locks` and
 the search for deadlocks need no rule for it. When it gets the row, the lone changes right behind it join its batch.
 
-Invariant: a change that waits has had no effect, so it can still be declined. It holds no lock but that of its own row,
-which a transaction would hold at that point too.
+Invariant: a change that waits has had no effect, so it can still be declined. It holds no lock while it waits for one.
 """
 
 from __future__ import annotations
@@ -76,6 +75,7 @@ class LoneWait:
             self._deadline = self._deadline or loop.time() + timeout_ms / 1000
             self._timer = loop.call_later(max(0.0, self._deadline - loop.time()), end, lock_timeout())
         self._key, strength = obstacle
+        leader.locks.release(self._draft.key, txn)  # its first lock was too weak for a change of a key (rule R11)
         self._leave_queue = leader.waits.enqueue(leader.locks, self._key, txn, strength, txn, began_us, end)
 
     def decline(self) -> None:

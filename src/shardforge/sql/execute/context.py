@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequen
 from typing import Any, Protocol, TypeVar
 
 from shardforge.scheduler.budget import Budget
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query, Scan
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -344,11 +344,13 @@ class Run:
             self.written.add(key)
         self.transaction.put(key, value)
 
-    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Write or delete keys that are locked, or that need no lock."""
-        if self.written is not None:
-            self.written.update([key for key, _ in writes])
-        self.transaction.put_all(writes)
+    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]], unique: Sequence[bytes]) -> None:
+        """Write or delete keys, of which the `unique` ones are locked. It yields: a row may have many entries."""
+        for some in parts(writes):
+            if self.written is not None:
+                self.written.update([key for key, _ in some])
+            self.transaction.put_all(some, unique)
+            unique = ()
 
     def delete(self, key: bytes) -> None:
         """Delete a key that is locked."""

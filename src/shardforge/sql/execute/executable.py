@@ -31,6 +31,7 @@ from shardforge.sql.execute.context import (
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.insert_locks import Foresight
+from shardforge.sql.execute.dml.key_locks import FirstLocks
 from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.fastpath.parameters import Parameters
@@ -48,6 +49,7 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
 from shardforge.telemetry import ways
+from shardforge.txn.coordinator import LockStrength
 
 ATTEMPT: Final = "\0attempt"
 """The name of the savepoint before a statement that may begin again. No SQL can spell this name."""
@@ -135,12 +137,13 @@ class Executable:
         is_plain = self.plan.failure is None and self.plan.given is None and not self.is_outline
         return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
 
-    def only_key(self, context: ExecContext, params: Sequence[Any]) -> bytes | None:
-        """The key of the one row that an UPDATE locks first. None if it has no such row, or may fail before that."""
-        access = self.root.only_row if isinstance(self.root, Change) else None
-        if access is None or self.plan.failure is not None or self.plan.given is not None:
+    def only_lock(self, context: ExecContext, params: Sequence[Any]) -> tuple[bytes, LockStrength] | None:
+        """The one row that an UPDATE locks first, and how. None if it has no such row, or may fail before that."""
+        row = self.root.only_row if isinstance(self.root, Change) else None
+        if row is None or self.plan.failure is not None or self.plan.given is not None:
             return None
-        return access.key((), Parameters(context, params))
+        key = row[0].key((), Parameters(context, params))
+        return None if key is None else (key, row[1])
 
     # ---- running ---------------------------------------------------------------------------------
 
@@ -209,6 +212,7 @@ class Executable:
         """
         precautions, work = self._precautions, partial(self._attempt, wanted)
         choices = Choices() if precautions.skips else None
+        first_locks = FirstLocks(has_savepoint=precautions.needs_savepoint) if precautions.changes_keys else None
         advisory = context.session.advisory
         first = last = len(advisory.journal)
         try:
@@ -222,6 +226,8 @@ class Executable:
                     run.memo[BEGUN] = fired
                 if choices is not None:
                     run.memo[Choices] = choices
+                if first_locks is not None:
+                    run.memo[FirstLocks] = first_locks
                 try:
                     result = await (with_changes(work, run) if precautions.keeps_with else work(run))
                 except Restart:

@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.execute.dml.independence import updates_independently
+from shardforge.sql.execute.dml.triggers import UPDATE, has_before
 from shardforge.sql.execute.rows import may_write
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.lazy import LazyColumn
@@ -31,6 +33,8 @@ class Precautions(NamedTuple):
     """Whether it says SKIP LOCKED."""
     resumes: bool
     """Whether nothing but its outputs and LIMIT come behind its locks, so that a cursor can take them row by row."""
+    changes_keys: bool
+    """Whether it may change unique keys, and can begin again after it has waited for one (`dml/key_locks.py`)."""
 
 
 def precautions_for(root: nodes.Node) -> Precautions:
@@ -47,12 +51,28 @@ def precautions_for(root: nodes.Node) -> Precautions:
         hides_own_writes, needs_savepoint = _of_change(root, locks=locks)
     else:
         hides_own_writes, needs_savepoint = False, locks and may_write(root)
+    updates = [node for node in found if isinstance(node, nodes.Update) and _may_change_keys(node)]
+    needs_savepoint = needs_savepoint or any(node is not root or _writes_in_steps(node) for node in updates)
     root_changes = isinstance(root, nodes.Modification | nodes.Merge)
     stops = any(isinstance(node, nodes.Limit | nodes.Apply | nodes.NestedLoop) for node in found)
     skips = any(node.policy == "skip" for node in lockers)
     resumes = len(lockers) == 1 and not in_with and _below_outputs(root) is lockers[0]
     keeps_with = in_with or (root_changes and any(isinstance(node, nodes.With) for node in found))
-    return Precautions(in_with, keeps_with, locks or in_with, hides_own_writes, needs_savepoint, stops, skips, resumes)
+    return Precautions(
+        in_with, keeps_with, locks or in_with, hides_own_writes, needs_savepoint, stops, skips, resumes, bool(updates)
+    )
+
+
+def _may_change_keys(update: nodes.Update) -> bool:
+    """Rows with BEFORE triggers get the stronger lock at once, so they do not count."""
+    change = update.change
+    if change.partitions is None and has_before(change.table, UPDATE):
+        return False
+    return not updates_independently(change, frozenset(dict(update.statement.assignments)))
+
+
+def _writes_in_steps(update: nodes.Update) -> bool:
+    return update.change.partitions is not None or may_write(update.statement.assignments)
 
 
 def goes_singly(root: nodes.Node, *, has_effects: bool) -> bool:

@@ -191,23 +191,22 @@ class _Reference:
                 await self._refuse(values, wanted[values], run)
             elif not is_kept(run.transaction, key):
                 found.append((values, key))
-        for _ in range(1 if self._keys.primary else 2):  # an entry of another index names the row
-            keys = Pile(key for _, key in each(found))
-            held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
-            locked, found = found, Pile()
-            for (values, _), lock in zip(each(locked), held, strict=True):
-                if lock.value is None:
-                    await self._refuse(values, wanted[values], run)
-                else:
-                    found.append((values, lock.value))
-        return [values for values, _ in found]
+        keys, are_entries = Pile(key for _, key in each(found)), not self._keys.primary
+        held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, WaitPolicy.FOUND, are_entries=are_entries)
+        present: list[Values] = []
+        for (values, _), lock in zip(each(found), held, strict=True):
+            if lock.value is None:
+                await self._refuse(values, wanted[values], run)
+            else:
+                present.append(values)
+        return present
 
     def _try_lock(self, values: Values, run: Run) -> bool:
         """Lock the row with this primary key; False where that is not all there is to do."""
         if len(run.transaction.locks) >= LOCKS_MIN:
             return False  # only `lock` turns many locks into spans
         key = self._key_of(values, run.exec.session) if self._keys.primary else None
-        lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE)
+        lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
         return lock is not None and lock.value is not None
 
     def _refers(self, data: bytes, values: Values) -> bool:

@@ -142,7 +142,8 @@ class Incoming:
         key = self._referenced.of(values, run.exec.session)
         if key is None:
             return False
-        [held] = await run.transaction.lock([key], LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
+        is_entry = not self._referenced.primary
+        [held] = await run.transaction.lock([key], LockStrength.KEY_SHARE, WaitPolicy.FOUND, are_entries=is_entry)
         return held.value is not None
 
     def _still_referenced(self, values: Values, run: Run) -> QueryError:
@@ -164,14 +165,13 @@ class Incoming:
         child, key, deleted = self.child, self.key, lost[0].replacement is None
         columns = frozenset(key.delete_columns if deleted and key.delete_columns else key.columns)
         modifier = Deleter(child) if deleted and action == "c" else Updater(child, columns)
+        strength = LockStrength.UPDATE if isinstance(modifier, Deleter) else child.strength_for(columns)
         with run.exec.session.routines.in_key_action(child.table.owner) if child.fires else nullcontext():
             await modifier.begin(run)
             run.transaction.writes.hidden = None  # the rows are found as those triggers have left them
             changes: Sequence[Changed] = []
             for group in run.spools.groups(lost, NO_LIMIT):  # no row changes yet: it may get a key of a later group
-                made = self._changes(
-                    await self._referring(group, run, LockStrength.UPDATE), group, action, columns, run
-                )
+                made = self._changes(await self._referring(group, run, strength), group, action, columns, run)
                 changes = run.spools.extended(changes, made)
             await modifier.many(changes, run)
             await modifier.end(run)

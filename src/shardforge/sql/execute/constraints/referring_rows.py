@@ -63,7 +63,7 @@ class ReferringRows:
         changed = False
         for some in portions(candidates, BATCH_ROWS):
             referring: list[Found] = []
-            for lock in each(await run.transaction.lock(some, strength, WaitPolicy.BLOCK)):
+            for lock in each(await run.transaction.lock(some, strength, WaitPolicy.FOUND)):
                 changed = changed or lock.changed
                 if lock.value is not None and not changed:
                     row = self._writer.decode(lock.value)

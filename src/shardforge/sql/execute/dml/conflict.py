@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from shardforge.errors import QueryError
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.dml.arbiters import NO_ARBITER
 from shardforge.sql.bind.query.from_items import PRESENT
@@ -18,7 +18,7 @@ from shardforge.sql.catalog.descriptors import Index
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.dml.insert_locks import InsertLocks
+from shardforge.sql.execute.dml.insert_locks import InsertLocks, ProposalsAhead
 from shardforge.sql.execute.dml.modifiers import Inserter, Tests, Updater
 from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
@@ -32,6 +32,7 @@ from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.txn.conditional_locks import proposal
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.proposals import Proposal, held_before, meet, withdraw
 from shardforge.txn.statement_locks import keep_referenced
 
 if TYPE_CHECKING:
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
 _INTERRUPTIONS: Final = ("40", "53", "55", "57")
 """The classes of SQLSTATEs that say nothing about a row: deadlocks, resources, lock timeouts, cancellation."""
 
+_Stored: TypeAlias = tuple[int, Row, Row | None]
+"""The offset of a proposed row, the row that it has stored, and the row that this has replaced."""
+
 
 class _Arbiters:
     """The indexes of one stored table in which a proposed row may meet another."""
@@ -47,6 +51,12 @@ class _Arbiters:
     def __init__(self, clause: tree.ConflictClause, named: Target, partition: Partition | None) -> None:
         self.partition = partition
         self._target = target = named if partition is None else partition.target
+        self.strength = LockStrength.KEY_SHARE
+        """How a row is locked that is met. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
+        if clause.assignments is not None:
+            assigned = frozenset(dict(clause.assignments))
+            self.strength = target.strength_for(assigned if partition is None else partition.columns(assigned))
+        self._row_wish, self._entry_wish = proposal(self.strength), proposal(self.strength, is_entry=True)
         own: dict[int, Index] = {
             index.id: index if partition is None else _part_of(index, partition) for index in clause.arbiters
         }
@@ -68,27 +78,35 @@ class _Arbiters:
             if index in own
         }
 
-    def keys(self, row: Row, run: Run) -> list[bytes]:
+    def proposal(self, row: Row, run: Run) -> Proposal:
         """The keys that have to be free for a proposed row; its row key is the first, if that is an arbiter."""
         row = self._own(row)
-        found = [self._target.writer.row_key(row)] if self._primary else []
+        found = {self._target.writer.row_key(row): self._row_wish} if self._primary else {}
         for index in self._meant(run) if self._assumed else self._indexes:
             entry = index.entry(row, run)
             if entry is not None and entry.unique:
-                found.append(entry.key)
+                found[entry.key] = self._entry_wish
         return found
 
-    def proposals(self, wanted: Sequence[Sequence[bytes]], existing: LockStrength) -> dict[bytes, Wish]:
-        """The wishes for the `keys` of some rows. `existing` is the strength for a row that is met."""
-        row, entry = proposal(existing), proposal(existing, is_entry=True)
-        return {key: row if self._primary and not at else entry for keys in wanted for at, key in enumerate(keys)}
-
-    def existing(self, keys: Sequence[bytes], taken: Mapping[bytes, bytes]) -> bytes | None:
-        """The key of the row that has one of a proposed row's `keys`."""
+    def existing(self, keys: Proposal, taken: Mapping[bytes, bytes]) -> bytes | None:
+        """The key of the row that has one of a proposed row's keys."""
         for place, key in enumerate(keys):
             if key in taken:
                 return key if self._primary and not place else taken[key]
         return None
+
+    async def meet(self, keys: Proposal, run: Run) -> bytes | None:
+        """The key of the row that a proposed one meets. None: its keys are vacant, and locked."""
+        met = await meet(run.transaction, keys, self.strength)
+        return None if met is None or met.value is None else self.existing(keys, {met.key: met.value})
+
+    async def meet_all(self, wanted: Sequence[Proposal], run: Run) -> dict[bytes, bytes] | None:
+        """Lock the keys of many rows, and return the values of those that are taken. None: they need `meet`."""
+        if self.strength is not LockStrength.KEY_SHARE and self._primary + len(self._indexes) > 1:
+            return None
+        keys = list(dict.fromkeys([key for own in wanted for key in own]))
+        held = await run.transaction.lock(keys, self.strength, WaitPolicy.PROPOSE, are_entries=not self._primary)
+        return {lock.key: lock.value for lock in held if lock.value is not None}
 
     def decode(self, stored: bytes) -> Row:
         """A stored row, in the layout of the named table."""
@@ -160,8 +178,6 @@ class Conflict:
         self._clause = clause
         self._inserter = inserter
         self._numbered = numbered
-        self._strength = LockStrength.KEY_SHARE if clause.assignments is None else LockStrength.NO_KEY_UPDATE
-        """How a row is locked that is met. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
         self._target = target = inserter.target
         self._arbiters: dict[int, _Arbiters] = {}
         """By the oid of the table that stores the rows."""
@@ -209,71 +225,66 @@ class Conflict:
     ) -> list[tuple[Row, Row]]:
         """(stored row, what is `_beside` it) of every proposed row that was inserted or has updated another."""
         found = [self._arbiters_of(row, run) for row in rows]
-        wanted = [arbiters.keys(row, run) for arbiters, row in zip(found, rows, strict=True)]
-        referenced: dict[bytes, Wish] = {}
-        if locks is not None:
-            referenced = await locks.ask_proposed(rows, found[0].proposals(wanted, self._strength), run)
-        taken = await self._taken([key for each in wanted for key in each], run)
-        if locks is not None and taken:
-            new = [row for row, own in zip(rows, wanted, strict=True) if taken.keys().isdisjoint(own)]
-            await locks.ask_for_new(new, run)
-        done = await self._carry_out(rows, sources, found, wanted, taken, run)
-        if locks is not None:  # unless all rows are new, the checks find out by themselves what they need
-            await keep_referenced(run.transaction, referenced if not taken and len(done) == len(rows) else {})
-        return done
+        wanted = [arbiters.proposal(row, run) for arbiters, row in zip(found, rows, strict=True)]
+        transaction = run.transaction
+        await transaction.escalate_if_due()
+        try:
+            referenced = {} if locks is None else await locks.ask_proposed(rows, wanted, run)
+            done = await self._carry_out(rows, found, wanted, run)
+            if locks is not None and len(done) == len(rows) and all(old is None for _, _, old in done):
+                await keep_referenced(transaction, referenced)  # else the checks find out what they need
+        finally:
+            transaction.row_locks.drop_ahead()
+        await transaction.settle_locks()
+        return [(row, self._beside(sources[offset], old)) for offset, row, old in done]
 
     async def _carry_out(
-        self,
-        rows: Sequence[Row],
-        sources: Sequence[Row],
-        found: Sequence[_Arbiters],
-        wanted: Sequence[list[bytes]],
-        taken: dict[bytes, bytes],
-        run: Run,
-    ) -> list[tuple[Row, Row]]:
-        """Go on with `insert`, once the arbiters' keys are locked."""
-        updater = self.updater
-        done: list[tuple[Row, Row]] = []
+        self, rows: Sequence[Row], found: Sequence[_Arbiters], wanted: Sequence[Proposal], run: Run
+    ) -> list[_Stored]:
+        """Let each row wait for its keys, and be stored, before the next one. Many rows take these steps together."""
+        updater, transaction = self.updater, run.transaction
         touched = KeySet(run.spools)
         if updater is not None:
             touched = run.memo.setdefault(self, touched)
         if self._are_apart and len(rows) > ORDERED_ROWS_MAX:
-            stored = await self._together(rows, wanted, taken, touched, run)
+            stored = await self._together(rows, wanted, touched, run)
             if stored is not None:
-                return [(row, self._beside(sources[offset], old)) for offset, row, old in stored]
-        inserted: set[bytes] = set()
-        for offset, (row, source, arbiters, own) in enumerate(zip(rows, sources, found, wanted, strict=True)):
-            stale = offset > 0 and (updater is not None or not inserted.isdisjoint(own))
-            existing = arbiters.existing(own, await self._taken(own, run) if stale else taken)
+                return stored
+        done: list[_Stored] = []
+        ahead = ProposalsAhead(wanted)
+        for offset, (row, arbiters, own) in enumerate(zip(each(rows), found, wanted, strict=True)):
+            if not run.exec.coordinator.is_alone:
+                await ahead.reach(offset, run)
+            before = held_before(transaction, own)
+            existing = await arbiters.meet(own, run)
             if existing is None:
                 if await arbiters.exclude(row, run):
+                    withdraw(transaction, before)
                     continue
                 arbiters.refuse_deferrable()
                 touched.update(await self._inserter.store([row], run, numbered=self._numbered))
-                inserted.update(own)
-                done.append((row, self._beside(source, None)))
+                done.append((offset, row, None))
             elif updater is not None:
                 if existing in touched or existing in (run.written or ()):
                     raise _affected_twice()
                 old, updated = await self._update(updater, arbiters, existing, row, run)
                 if updated is not None:
                     touched.add(arbiters.row_key(updated))
-                    done.append((updated, self._beside(source, old)))
+                    done.append((offset, updated, old))
         return done
 
     async def _together(
-        self,
-        rows: Sequence[Row],
-        wanted: Sequence[list[bytes]],
-        taken: dict[bytes, bytes],
-        touched: KeySet,
-        run: Run,
-    ) -> list[tuple[int, Row, Row | None]] | None:
-        """Insert all new rows, and then update the others: (offset, stored row, old row) in the order of the rows.
+        self, rows: Sequence[Row], wanted: Sequence[Proposal], touched: KeySet, run: Run
+    ) -> list[_Stored] | None:
+        """Insert all new rows, and then update the others.
 
         None, and nothing is written, where one row depends on another or an update fails: they go one by one then.
         """
         arbiters, updater = self._arbiters_of(rows[0], run), self.updater
+        before = [held for own in each(wanted) if len(own) > 1 for held in held_before(run.transaction, own)]
+        taken = await arbiters.meet_all(wanted, run)
+        if taken is None:
+            return None
         new: list[int] = []
         met: dict[bytes, int] = {}
         proposed: set[bytes] = set()
@@ -292,13 +303,14 @@ class Conflict:
         changes = [] if updater is None else await self._changes(updater, arbiters, met, rows, taken, run)
         if changes is None:
             return None
+        withdraw(run.transaction, [held for held in each(before) if held[0] not in proposed])
         if new:
             keys = await self._inserter.store([rows[offset] for offset in new], run, numbered=self._numbered)
             touched.update(keys)
         if updater is not None and changes:
             await self._target.update(changes, updater.assigned, run)
             touched.update([change.key for change in changes])
-        stored: list[tuple[int, Row, Row | None]] = [(offset, rows[offset], None) for offset in new]
+        stored: list[_Stored] = [(offset, rows[offset], None) for offset in new]
         stored += [(met[change.key], change.new or (), change.old) for change in changes]
         return sorted(stored, key=itemgetter(0))
 
@@ -342,11 +354,6 @@ class Conflict:
         for place, value in zip(self._places, assigned, strict=True):
             values[place] = value
         return tuple(values)
-
-    async def _taken(self, keys: Sequence[bytes], run: Run) -> dict[bytes, bytes]:
-        """Lock what is free of the keys, and for DO UPDATE what is not; what is stored under the latter."""
-        held = await run.transaction.lock(keys, self._strength, WaitPolicy.PROPOSE)
-        return {lock.key: lock.value for lock in held if lock.value is not None}
 
     async def _update(
         self, updater: Updater, arbiters: _Arbiters, key: bytes, proposed: Row, run: Run

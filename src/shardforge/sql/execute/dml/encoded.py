@@ -65,9 +65,10 @@ class EncodedInsert:
         values = self._values(portion, run)
         new = RowWrites([] if self._numbered else list(keys))
         new.unique += [key for key, _ in portion.unique]
+        new.places += [place for _, place in portion.unique]
         for index in self._indexes:
             index.add_entries(values, keys, run, new)
-        await target.claim(new.unique, map(target.writer.decode, portion.rows), run, numbered=self._numbered)
+        await target.claim(new, map(target.writer.decode, portion.rows), run)
         if target.journal is not None:
             target.journal.insert(keys, portion.rows, run)
         plain = (portion.unique, portion.others)
@@ -75,8 +76,9 @@ class EncodedInsert:
             new.writes += [(key, keys[place]) for entries in plain for key, place in entries]
             new.writes += zip(keys, portion.rows, strict=True)
         else:
-            await run.transaction.load(keys + [key for entries in plain for key, _ in entries], self._source)
-        run.put_all(new.writes)
+            loaded = keys + [key for entries in plain for key, _ in entries]
+            await run.transaction.load(loaded, new.unique, self._source)
+        run.put_all(new.writes, new.unique)
         run.exec.usage.of(target.table.id).inserted += len(keys)
         if self._has_after_work:
             await target.queue_after(

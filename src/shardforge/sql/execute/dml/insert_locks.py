@@ -6,7 +6,7 @@ Under ON CONFLICT the arbiters' keys come first, and decide whether the others a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -24,6 +24,7 @@ from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.rows import row_function
 from shardforge.sql.types import oids
+from shardforge.txn.proposals import Proposal
 from shardforge.txn.statement_locks import NEW, REFERENCED_MAX, ask_ahead
 
 
@@ -60,18 +61,22 @@ class InsertLocks:
             await ask_ahead(run.transaction, referenced | self.new_keys(rows, run))
         return referenced
 
-    async def ask_proposed(self, rows: Sequence[Row], proposed: Mapping[bytes, Wish], run: Run) -> dict[bytes, Wish]:
+    async def ask_proposed(self, rows: Sequence[Row], proposed: Sequence[Proposal], run: Run) -> dict[bytes, Wish]:
         """As `ask`, for rows that may give way to others. `proposed` are their keys in the arbiters of ON CONFLICT."""
-        wanted = dict(proposed)
+        wanted = _joined(proposed)
         referenced: dict[bytes, Wish] = {}
         with suppress(QueryError):  # a key that cannot be made is an error only if its row is inserted
             referenced = self.referenced(rows, run.exec)
             for key, wish in each((referenced | self.new_keys(rows, run)).items()):
                 wanted.setdefault(key, wish)
         await ask_ahead(run.transaction, wanted)
+        is_in_use = run.transaction.row_locks.is_in_use
+        new = [row for row, keys in zip(each(rows), proposed, strict=True) if not any(map(is_in_use, keys))]
+        if len(new) < len(rows):
+            await self._ask_for_new(new, run)
         return referenced
 
-    async def ask_for_new(self, rows: Sequence[Row], run: Run) -> None:
+    async def _ask_for_new(self, rows: Sequence[Row], run: Run) -> None:
         """Ask for the keys of rows that have met no other. A leader leaves them out if any proposal meets a row."""
         wanted: dict[bytes, Wish] = {}
         with suppress(QueryError):
@@ -95,6 +100,28 @@ class InsertLocks:
     def referenced(self, rows: Sequence[Row], context: ExecContext) -> dict[bytes, Wish]:
         """The keys that the checks of new rows lock."""
         return dict(islice(self._target.keys.referenced(rows, context), REFERENCED_MAX))
+
+
+class ProposalsAhead:
+    """Asks for the keys of the proposed rows whose turn comes next.
+
+    A wait or a trigger gives these back. So it asks for at most twice as many rows as it got through the last time.
+    """
+
+    def __init__(self, proposed: Sequence[Proposal]) -> None:
+        self._proposed = proposed
+        self._start = self._end = 0
+
+    async def reach(self, offset: int, run: Run) -> None:
+        """It is the turn of this row."""
+        if offset >= self._end or not run.transaction.row_locks.has_ahead:
+            count = 2 * (offset - self._start) or len(self._proposed)
+            self._start, self._end = offset, offset + count
+            await ask_ahead(run.transaction, _joined(self._proposed[offset : self._end]))
+
+
+def _joined(proposed: Sequence[Proposal]) -> dict[bytes, Wish]:
+    return {key: wish for keys in each(proposed) for key, wish in keys.items()}
 
 
 class Foresight:

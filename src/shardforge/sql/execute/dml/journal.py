@@ -90,7 +90,7 @@ def write_entries(transaction: Transaction, database: int, entries: Sequence[Ent
     """Add entries to a transaction's journal."""
     keys = keys_of(database, transaction.id, transaction.writes.changes, entries)
     while some := list(islice(keys, ROWS)):
-        transaction.put_all([(key, None) for key in some])
+        transaction.put_all([(key, None) for key in some], ())
         yield_point()
 
 

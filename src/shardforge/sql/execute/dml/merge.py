@@ -8,7 +8,7 @@ Where triggers fire or RETURNING shows it, the rows keep the order of the source
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
+from shardforge.shard.calls.lock_messages import PLAIN
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.instead import ThroughTriggers
+from shardforge.sql.execute.dml.key_locks import note_first_locks
 from shardforge.sql.execute.dml.modifiers import Modifier
 from shardforge.sql.execute.dml.table_change import TableOperator
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE
@@ -28,6 +30,7 @@ from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
+from shardforge.txn.statement_locks import ask_ahead
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
@@ -57,8 +60,9 @@ class Merge(Change):
         plan = compiler.compile(merged.plan)
         self._merged = CteOperator(merged.name, plan, None, merged.union_all, merged.types, modifies=False)
         self._key, self._which = plan.layout[node.key], plan.layout[node.which]
-        self._changing = node.changing
         self._changes = dict(zip(node.places, changes, strict=True))
+        self._strengths = {place: _strength_of(self._changes[place]).value for place in node.changing}
+        """The lock of the rows of each clause that changes or deletes them."""
 
     async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were inserted, updated or deleted, the RETURNING rows)."""
@@ -93,10 +97,11 @@ class Merge(Change):
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""
-        keys: Sequence[bytes] = []
+        wanted: Sequence[tuple[bytes, int]] = []
         seen = KeySet(run.spools)
         for batch in await rows_of(run, self._merged.name):
-            some = [row[self._key] for row in batch if row[self._which] in self._changing]
+            rows = [row for row in batch if row[self._which] in self._strengths]
+            some = [row[self._key] for row in rows]
             untouched = run.written.absent(some) if run.written else some  # by the changes in WITH
             if len(seen.fresh(untouched)) < len(some):
                 raise QueryError(
@@ -104,11 +109,30 @@ class Merge(Change):
                     "21000",
                     hint="Ensure that not more than one source row matches any one target row.",
                 )
-            keys = run.spools.extended(keys, some)
+            wanted = run.spools.extended(wanted, [(row[self._key], self._strengths[row[self._which]]) for row in rows])
             await run.changed()
         changed = False
-        for portion in portions(keys, BATCH_ROWS):
-            held = await run.transaction.lock(portion, LockStrength.UPDATE, WaitPolicy.BLOCK)
-            changed = changed or any(lock.changed for lock in each(held))
+        for portion in portions(wanted, BATCH_ROWS):
+            changed |= await _lock_in_order({key: LockStrength(strength) for key, strength in portion}, run)
         if changed:
             raise Restart
+
+
+def _strength_of(change: TableOperator | ThroughTriggers) -> LockStrength:
+    return change.updater.strength if isinstance(change, Update) else LockStrength.UPDATE
+
+
+async def _lock_in_order(wanted: Mapping[bytes, LockStrength], run: Run) -> bool:
+    """Lock rows, each with its strength, and say whether one has changed since the snapshot."""
+    transaction, changed = run.transaction, False
+    await transaction.escalate_if_due()
+    note_first_locks(wanted, run)
+    try:
+        if len(set(wanted.values())) > 1:
+            await ask_ahead(transaction, {key: PLAIN[strength] for key, strength in wanted.items()})
+        for strength, keys in groupby(each(wanted), wanted.__getitem__):
+            held = await transaction.lock(list(keys), strength, WaitPolicy.FOUND)
+            changed = changed or any(lock.changed for lock in held)
+    finally:
+        transaction.row_locks.drop_ahead()
+    return changed

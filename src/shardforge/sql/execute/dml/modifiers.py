@@ -20,6 +20,7 @@ from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.partitions import PartitionedTarget
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import DELETE, INSERT, UPDATE, Columns
+from shardforge.txn.coordinator import LockStrength
 
 
 class Tests(NamedTuple):
@@ -154,6 +155,11 @@ class Updater(Modifier):
         self.assigned |= columns
         self._columns = named = self.target.affected(self.assigned).named
         self._rules = self.target.rules.of_update(named)
+
+    @property
+    def strength(self) -> LockStrength:
+        """The first lock of its rows. A row cannot be given back for a stronger one once its triggers have fired."""
+        return self.target.strength_for(self.assigned) if self.in_turn else LockStrength.NO_KEY_UPDATE
 
     async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
         """Each change with the row that it has stored; that is None where a trigger has skipped it."""

@@ -25,6 +25,7 @@ from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.constraints.basic import PartitionRules
 from shardforge.sql.execute.constraints.details import current_viewer
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
+from shardforge.sql.execute.dml.key_locks import lock_for_removal
 from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
@@ -283,7 +284,7 @@ class PartitionedTarget(Target):
                     moved = spools.extended(moved, [new])
             if leaving:
                 for some in portions(leaving, BATCH_ROWS):
-                    await partition.target.taken([one.key for one in each(some)], run)  # an update holds a weaker lock
+                    await lock_for_removal([one.key for one in each(some)], run)
                 await partition.target.delete(leaving, run)
             if staying:
                 await partition.target.update(staying, partition.columns(assigned), run)

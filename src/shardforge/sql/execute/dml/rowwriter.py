@@ -42,9 +42,26 @@ class Entry(NamedTuple):
 class RowWrites:
     """The writes of some rows and their entries, and the keys among them that have to be locked."""
 
-    def __init__(self, unique: list[bytes]) -> None:
-        self.unique = unique
+    def __init__(self, rows: list[bytes]) -> None:
+        """`rows` are the keys of the rows, unless these need no lock."""
+        self.unique = rows
+        self.places = list(range(len(rows)))
+        """For each unique key, the place of its row."""
         self.writes: list[tuple[bytes, bytes | None]] = []
+
+    def add(self, entry: Entry, value: bytes | None, place: int = 0) -> None:
+        """Write or delete an entry of the row at `place`."""
+        self.writes.append((entry.key, value))
+        if entry.unique:
+            self.unique.append(entry.key)
+            self.places.append(place)
+
+    def sort_by_rows(self) -> None:
+        """Put the unique keys in the order in which PostgreSQL would wait for them."""
+        places, unique = self.places, self.unique
+        self.places = sorted(places)
+        if self.places != places:
+            self.unique = [unique[at] for at in sorted(range(len(places)), key=places.__getitem__)]
 
 
 def row_codec(table: Table) -> RowCodec:
@@ -100,6 +117,8 @@ class IndexWriter:
         self.space = space_of(table, index)
         self.is_computed = predicate is not None or any(e is not None for e in expressions)
         """Whether the index has expressions or a predicate, which may fail."""
+        self.is_referable = index.unique and not self.is_computed
+        """Whether a foreign key could refer to it, so that KEY SHARE keeps a row's entry as it is."""
         self.columns = _inputs(index, position, layout, [predicate, *expressions])
         """The columns from which a row's entries follow, besides those of its key."""
         self._offsets = [position[attnum] for attnum in sorted(self.columns)]
@@ -199,14 +218,14 @@ class IndexWriter:
         """Add the entries of new rows, which have these keys."""
         if not self._delete_only:
             for offset, row in enumerate(rows):
-                self._add(row, keys[offset], ctx, new)
+                self._add(row, offset, keys[offset], ctx, new)
 
     def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:
         """Add the deletions of the entries that stored rows may have."""
-        for row in rows:
-            self._add(row, None, ctx, gone)
+        for offset, row in enumerate(rows):
+            self._add(row, offset, None, ctx, gone)
 
-    def _add(self, row: Row, value: bytes | None, ctx: Any, into: RowWrites) -> None:
+    def _add(self, row: Row, place: int, value: bytes | None, ctx: Any, into: RowWrites) -> None:
         """Add a write of `value` under each of the row's entries."""
         writes = into.writes
         if self.inverted:
@@ -215,9 +234,7 @@ class IndexWriter:
             return
         entry = self.entry(row, ctx)
         if entry is not None:
-            writes.append((entry.key, value))
-            if entry.unique:
-                into.unique.append(entry.key)
+            into.add(entry, value, place)
 
     def values(self, row: Row, ctx: Any) -> Sequence[Any]:
         """The indexed values of a row, for messages."""

@@ -7,13 +7,14 @@ own: the row's protects them. Nor does a row whose key is a number that was allo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from functools import cached_property
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
-from shardforge.scheduler.hashtables import distinct, key_set, table_for
-from shardforge.scheduler.yielding import each, parts
+from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Index, Trigger
 from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
@@ -21,6 +22,7 @@ from shardforge.sql.execute.constraints.deferrable_keys import DeferrableKeys
 from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.journal import Journal
+from shardforge.sql.execute.dml.key_locks import KeyChange, lock_for_removal, lock_keys
 from shardforge.sql.execute.dml.rowwriter import Entry, IndexWriter, RowWriter, RowWrites
 from shardforge.sql.execute.dml.triggers import DELETE, FOREIGN_KEY_NAME, INSERT, UPDATE, has_before, triggers_of
 from shardforge.sql.execute.fastpath.features import (
@@ -59,12 +61,12 @@ class Affected(NamedTuple):
 
 
 class _Leaving(NamedTuple):
-    """What a batch of updated rows gives up."""
+    """What an updated row gives up."""
 
-    removed: list[tuple[bytes, bool]]
-    """The keys of rows and entries, each with whether it needs a lock."""
-    renamed: list[bytes]
-    """The keys of the rows that lose a unique entry."""
+    entries: Sequence[Entry] = ()
+    """Its entries, after its own key if that changes."""
+    is_referable: bool = False
+    """Whether others could refer to one of these."""
 
 
 class _Arriving(NamedTuple):
@@ -72,6 +74,17 @@ class _Arriving(NamedTuple):
 
     key: bytes
     entries: list[Entry]
+
+
+_NOTHING: Final = _Leaving()
+
+
+def _until_repeated(keys: list[bytes]) -> list[bytes]:
+    """The keys before the first that comes a second time."""
+    distinct = list(dict.fromkeys(keys))
+    if len(distinct) == len(keys):
+        return keys
+    return keys[: next((at for at, key in enumerate(distinct) if key != keys[at]), len(distinct))]
 
 
 class Target:
@@ -107,45 +120,31 @@ class Target:
         run.exec.usage.of(self.table.id).inserted += len(rows)
         keys = list(map(self.writer.row_key, rows))
         new = self.writer.new_writes(rows, keys, run, numbered=numbered)
-        await self.claim(new.unique, rows, run, numbered=numbered)
+        await self.claim(new, rows, run)
         if self.journal is not None:
             self.journal.insert(keys, map(self.writer.encode, rows), run)
-        for some in parts(new.writes):  # rows may have thousands of entries
-            run.put_all(some)
+        run.put_all(new.writes, new.unique)
         if self.has_after_work:
             await self.queue_after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
         return keys
 
-    async def claim(self, unique: list[bytes], rows: Iterable[Row], run: Run, *, numbered: bool) -> None:
+    async def claim(self, new: RowWrites, rows: Iterable[Row], run: Run) -> None:
         """Lock the unique keys of new rows. The rows are looked at only to explain a duplicate.
 
         Raises: 23505; `run.failed` is then the offset of the first row that has another's key.
         """
-        if not unique:
+        if not new.unique:
             return
-        taken = await run.transaction.lock_new(unique)
-        if not taken and len(set(unique)) == len(unique):
-            return
-        seen = set(taken)
-        for offset, row in enumerate(rows):
-            own = [] if numbered else [self.writer.row_key(row)]
-            for key in own + [entry.key for entry in self.writer.entries(row, run) if entry.unique]:
-                if key in seen:
-                    run.failed = offset
-                    raise unique_violation(self.change, self.writer, self.index_of(row, key, run), row, run)
-                seen.add(key)
-        raise AssertionError("a key was taken, or came twice")
+        new.sort_by_rows()
+        distinct = _until_repeated(new.unique)
+        taken = await run.transaction.lock_new(distinct)
+        at = len(distinct) if taken is None else distinct.index(taken)
+        if at < len(new.unique):
+            run.failed = new.places[at]
+            raise self._duplicate(next(islice(rows, run.failed, None)), new.unique[at], run)
 
-    async def taken(self, keys: Sequence[bytes], run: Run) -> Mapping[bytes, bytes]:
-        """Lock keys for writing; what is stored under those that exist."""
-        transaction = run.transaction
-        alone = transaction.try_lock(keys[0], LockStrength.UPDATE) if len(keys) == 1 else None
-        if alone is not None:
-            return {} if alone.value is None else {alone.key: alone.value}
-        held = await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.NEW)
-        found = table_for(len(held))
-        found.update((lock.key, lock.value) for lock in each(held) if lock.value is not None)
-        return found
+    def _duplicate(self, row: Row, key: bytes, run: Run) -> QueryError:
+        return unique_violation(self.change, self.writer, self.index_of(row, key, run), row, run)
 
     def index_of(self, row: Row, key: bytes, run: Run) -> Index:
         """The index in which a row has an entry under this key."""
@@ -166,6 +165,12 @@ class Target:
             changed = frozenset(self.writer.attnums) if fires else assigned | dict(change.generated).keys()
             found = self._affected[assigned] = Affected(named, frozenset(changed))
         return found
+
+    def strength_for(self, assigned: frozenset[int]) -> LockStrength:
+        """The lock for an update of these columns that cannot see first whether their values change."""
+        named = self.affected(assigned).named
+        keys = [self.writer.key_columns, *[one.columns for one in self.writer.indexes if one.is_referable]]
+        return LockStrength.NO_KEY_UPDATE if all(map(named.isdisjoint, keys)) else LockStrength.FOR_UPDATE
 
     def leaves_partition(self, change: Changed, ctx: Any) -> bool:
         """Whether an updated row no longer belongs in the partition that has it."""
@@ -206,19 +211,18 @@ class Target:
         return [index for index in self.writer.indexes if moves or not attnums.isdisjoint(index.columns)]
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
-        """Replace locked rows by completed new ones, in which the columns `assigned` were set. Raises: 23505.
+        """Replace locked rows by completed new ones, in which the columns `assigned` were set.
 
-        Rows whose keys change are locked for that: others may refer to the keys.
+        Rows whose keys change get a stronger lock, because others may refer to the keys. Raises: 23505, Restart.
         """
         self._check_identity("update")
-        run.exec.usage.of(self.table.id).updated += len(changes)
         affected = self.affected(assigned)
         attnums = self._replaced(changes[0]) if self.fires and len(changes) == 1 else affected.changed
         moves = self._moves(attnums)
         touched = self._touched(attnums, moves=moves)
-        if self.journal is not None:
-            await self.journal.update(changes, touched, run)
         if not moves and not touched:
+            if self.journal is not None:
+                await self.journal.update(changes, touched, run)
             if len(changes) <= BATCH_ROWS:
                 self._overwrite(changes, run)
             else:
@@ -227,6 +231,7 @@ class Target:
                     await run.changed()
         else:
             await self._move(changes, touched, run)
+        run.exec.usage.of(self.table.id).updated += len(changes)
         if self.has_after_work:
             await self.queue_after(UPDATE, changes, run, affected)
 
@@ -250,28 +255,36 @@ class Target:
     async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
         """Rows whose key or index entries may change: everything old goes before anything new comes."""
         if len(changes) <= BATCH_ROWS:  # one round trip locks the old keys and the new ones
-            await self._replace(*await self._differences(changes, touched, run), changes, run)
+            leaving, arriving = await self._differences(changes, touched, run)
+            await self._lock(changes, leaving, arriving, run)
+            if self.journal is not None:  # only now, because a statement that has written cannot begin again
+                await self.journal.update(changes, touched, run)
+            await self._take_away(leaving, run)
+            await self._bring(changes, arriving, run)
             return
+        if self.journal is not None:
+            await self.journal.update(changes, touched, run)
         waiting: Sequence[_Arriving] = []
         for batch in portions(changes, BATCH_ROWS):
             leaving, arriving = await self._differences(batch, touched, run)
-            await self._replace(leaving, [], [], run)
+            await self._lock(batch, leaving, [_Arriving(change.key, []) for change in batch], run)
+            await self._take_away(leaving, run)
             waiting = run.spools.extended(waiting, arriving)
         for some, batch in zip(portions(waiting, BATCH_ROWS), portions(changes, BATCH_ROWS), strict=True):
-            await self._replace(_Leaving([], []), some, batch, run)
+            await self._lock(batch, [_NOTHING] * len(batch), some, run)
+            await self._bring(batch, some, run)
 
     async def _differences(
         self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run
-    ) -> tuple[_Leaving, list[_Arriving]]:
-        removed: list[tuple[bytes, bool]] = Pile()
-        renamed: list[bytes] = []
+    ) -> tuple[list[_Leaving], list[_Arriving]]:
+        leaving: list[_Leaving] = []
         arriving: list[_Arriving] = []
         for key, old, new in each(changes):
             assert old is not None, "an update has both rows"
             assert new is not None, "an update has both rows"
             new_key = self.writer.row_key(new)
-            if new_key != key:
-                removed.append((key, True))
+            is_referable = new_key != key
+            removed = [Entry(key, unique=True)] if new_key != key else []
             added: list[Entry] = []
             for index in touched:
                 if new_key == key:
@@ -279,72 +292,67 @@ class Target:
                 else:
                     before, after = index.old_entries(old, run), index.entries(new, run)
                 if before:
-                    if index.shares_keys:
-                        before = await self._own_entries(before, key, run)
-                    if any(entry.unique for entry in before):
-                        renamed.append(key)
-                    removed += before
+                    is_referable = is_referable or (index.is_referable and before[0].unique)
+                    removed += await self._own_entries(before, key, run) if index.shares_keys else before
                 added += after
+            leaving.append(_Leaving(removed, is_referable) if removed else _NOTHING)
             arriving.append(_Arriving(new_key, added))
-        return _Leaving(removed, renamed), arriving
+        return leaving, arriving
 
     async def _own_entries(self, entries: Sequence[Entry], row_key: bytes, run: Run) -> Sequence[Entry]:
         """The entries of a row in a unique index that is being built, without those that another row holds."""
-        holders = await self.taken([entry.key for entry in entries if entry.unique], run)
-        return [entry for entry in entries if holders.get(entry.key, row_key) == row_key]
+        unique = [entry.key for entry in entries if entry.unique]
+        held = await run.transaction.lock(unique, LockStrength.UPDATE, WaitPolicy.LEAVING)
+        others = {lock.key for lock in held if lock.value not in (None, row_key)}
+        return [entry for entry in entries if entry.key not in others]
 
-    async def _replace(
-        self, leaving: _Leaving, arriving: Sequence[_Arriving], changes: Sequence[Changed], run: Run
+    async def _lock(
+        self, changes: Sequence[Changed], leaving: Sequence[_Leaving], arriving: Sequence[_Arriving], run: Run
     ) -> None:
-        """Remove what is leaving, and write the new rows of `changes` with what is arriving for each."""
-        added: list[tuple[Entry, bytes, Row]] = Pile()
-        new_keys: list[tuple[bytes, Row]] = []
-        in_place: list[Changed] = []
-        for (key, entries), change in zip(each(arriving), changes, strict=True):
-            if key == change.key:
-                in_place.append(change)
-            else:
-                new_keys.append((key, change.new or ()))
-            if entries:
-                added += [(entry, key, change.new or ()) for entry in entries]
-        if leaving.removed or added or new_keys:
-            await self._exchange(leaving.removed, added, new_keys, leaving.renamed, run)
-        for portion in portions(in_place):
-            self._overwrite(portion, run)
+        """Lock the unique keys that rows lose and get. A row may get one that another loses. Raises: 23505, Restart."""
+        freed = {entry.key for gone in each(leaving) for entry in gone.entries if entry.unique}
+        wanted: list[KeyChange] = []
+        owners: dict[bytes, Row] = {}
+        repeated: tuple[Row, bytes] | None = None
+        for change, gone, (row_key, added) in zip(each(changes), leaving, arriving, strict=True):
+            old = [change.key] if gone.is_referable else []
+            if freed:
+                old += [entry.key for entry in gone.entries if entry.unique and entry.key != change.key]
+            new: list[bytes] = []
+            for key, is_unique in added if row_key == change.key else [Entry(row_key, unique=True), *added]:
+                if not is_unique:
+                    continue
+                if key in owners:
+                    repeated = change.new or (), key
+                    break
+                owners[key] = change.new or ()
+                if key not in freed:
+                    new.append(key)
+            if old or new:
+                wanted.append(KeyChange(change.key, old, new))
+            if repeated is not None:
+                break
+        if wanted and (taken := await lock_keys(wanted, run)) is not None:
+            raise self._duplicate(owners[taken], taken, run)
+        if repeated is not None:
+            raise self._duplicate(*repeated, run)
+
+    async def _take_away(self, leaving: Sequence[_Leaving], run: Run) -> None:
+        removed: list[Entry] = Pile(entry for gone in each(leaving) for entry in gone.entries)
+        for some in portions(removed):
+            run.put_all([(entry.key, None) for entry in some], [entry.key for entry in some if entry.unique])
             await run.changed()
 
-    async def _exchange(
-        self,
-        removed: list[tuple[bytes, bool]],
-        added: list[tuple[Entry, bytes, Row]],
-        new_keys: list[tuple[bytes, Row]],
-        renamed: list[bytes],
-        run: Run,
-    ) -> None:
-        gone = key_set(key for key, locked in each(removed) if locked)
-        wanted = Pile(each(renamed))
-        wanted += (key for key, locked in each(removed) if locked)
-        wanted += (key for key, _ in each(new_keys))
-        wanted += (entry.key for entry, _, _ in each(added) if entry.unique)
-        taken, new = await self.taken(distinct(wanted), run), table_for(len(wanted))
-        for key, row in each(new_keys):
-            if (key in taken and key not in gone) or key in new:
-                raise unique_violation(self.change, self.writer, self.table.indexes[0], row, run)
-            new[key] = None
-        for entry, _, row in each(added):
-            if entry.unique:
-                if (entry.key in taken and entry.key not in gone) or entry.key in new:
-                    raise unique_violation(self.change, self.writer, self.index_of(row, entry.key, run), row, run)
-                new[entry.key] = None
-        for gone_keys in portions(removed):
-            run.put_all([(key, None) for key, _ in gone_keys])
+    async def _bring(self, changes: Sequence[Changed], arriving: Sequence[_Arriving], run: Run) -> None:
+        """Write the new rows, and their new entries."""
+        added: list[tuple[Entry, bytes]] = Pile((entry, key) for key, entries in each(arriving) for entry in entries)
+        for some in portions(added):
+            run.put_all([(entry.key, key) for entry, key in some], [entry.key for entry, _ in some if entry.unique])
             await run.changed()
-        for rows in portions(new_keys):
-            for key, row in rows:
-                run.put(key, self.writer.encode(row))
-            await run.changed()
-        for entries in portions(added):
-            run.put_all([(entry.key, row_key) for entry, row_key, _ in entries])
+        encode = self.writer.encode
+        for portion, places in zip(portions(changes), portions(arriving), strict=True):
+            for change, (key, _) in zip(portion, places, strict=True):
+                run.put(key, encode(change.new or ()))
             await run.changed()
 
     # ---- deleting --------------------------------------------------------------------------------
@@ -364,7 +372,7 @@ class Target:
 
     async def move_out(self, change: Changed, run: Run) -> None:
         """Remove a row that goes to another partition. Only the foreign keys to this very partition lose it."""
-        await self.taken([change.key], run)  # an update holds a weaker lock
+        await lock_for_removal([change.key], run)
         await self._remove([change], run)
         own = [incoming for incoming in self.keys.incoming if incoming.declared_on == self.table.id]
         await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None), alone=False)
@@ -379,15 +387,14 @@ class Target:
                 if not index.shares_keys:
                     index.add_removals(rows, run, gone)
                     continue
-                for change, row in zip(portion, rows, strict=True):  # it locks the unique ones
-                    own = await self._own_entries(index.old_entries(row, run), change.key, run)
-                    gone.writes += [(entry.key, None) for entry in own]
+                for change, row in zip(portion, rows, strict=True):
+                    for entry in await self._own_entries(index.old_entries(row, run), change.key, run):
+                        gone.add(entry, None)
             if gone.unique:
-                await self.taken(gone.unique, run)
+                await run.transaction.lock(gone.unique, LockStrength.UPDATE, WaitPolicy.LEAVING)
             if self.journal is not None:
                 self.journal.delete(portion, run)
-            for some in parts(gone.writes):
-                run.put_all(some)
+            run.put_all(gone.writes, [change.key for change in portion] + gone.unique)
             await run.changed()
 
     # ---- triggers and foreign keys -----------------------------------------------------------------

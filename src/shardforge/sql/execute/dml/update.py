@@ -18,6 +18,7 @@ from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portio
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.dml.delete_locks import DeleteLocks, delete_locks_of
 from shardforge.sql.execute.dml.independence import updates_independently
+from shardforge.sql.execute.dml.key_locks import note_first_locks
 from shardforge.sql.execute.dml.modifiers import NO_TESTS, Deleter, Updater, check_untouched
 from shardforge.sql.execute.dml.partitions import target_of
 from shardforge.sql.execute.dml.returning import Returning, result_layout
@@ -139,7 +140,8 @@ class LockedSource:
             await run.changed()
             if len(rows) == len(everything):
                 await self._ask_ahead(rows, run)
-            held = await run.transaction.lock(seen.fresh(found), self._strength, WaitPolicy.BLOCK)
+            note_first_locks(found, run)
+            held = await run.transaction.lock(seen.fresh(found), self._strength, WaitPolicy.FOUND)
             changed = changed or any(lock.changed for lock in held)
             if not changed:
                 hidden = run.transaction.writes.hidden or ()
@@ -239,7 +241,7 @@ class LockedSource:
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Lock the rows and return those that exist, the first of each key. Raises: Restart."""
         found = self._by_keys(rows, run)
-        held = await run.transaction.lock(list(found), self._strength, WaitPolicy.BLOCK)
+        held = await run.transaction.lock(list(found), self._strength, WaitPolicy.FOUND)
         if any(lock.changed for lock in held):
             raise Restart
         self._check_untouched(found, run)
@@ -281,8 +283,10 @@ class LockedSource:
                 if value is not None and scan.passing([scan.reader.row(key, value)], run)
             }
             keys = list(passed)
+        note_first_locks(keys, run)
         alone = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
+        transaction.row_locks.last_by_key = None  # the lock is this statement's, even if it writes nothing
         found: list[tuple[bytes, Row]] = []
         hidden = transaction.writes.hidden
         for part in parts(held):
@@ -308,7 +312,7 @@ class Update(TableOperator):
         tests = new_row_tests(node, self.target, compiler)
         self.updater = Updater(self.target, frozenset(dict(statement.assignments)), tests)
         super().__init__(node.columns, [self.updater])
-        self._source = LockedSource(node.source, statement.key, LockStrength.NO_KEY_UPDATE, compiler)
+        self._source = LockedSource(node.source, statement.key, self.updater.strength, compiler)
         layout = {column: offset for offset, column in enumerate(self._source.columns)}
         self._old = picker([layout[statement.old[attnum]] for attnum in writer.attnums])
         self._assignments = [
@@ -340,7 +344,7 @@ class Update(TableOperator):
             update = update_function(statement, scan.node, self.target, has_entries=bool(indexes))
             self.one_row = UpdateByKey(scan, self.target, indexes, update)
         if scan is not None and scan.filter is None and LOCK_BEFORE_SNAPSHOT.allows(features, fast_paths=fast_paths):
-            self.only_row = scan.access
+            self.only_row = scan.access, self.updater.strength
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """(how many rows were changed, the RETURNING rows)."""

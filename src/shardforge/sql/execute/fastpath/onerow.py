@@ -20,10 +20,10 @@ from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.constraints.basic import RowRules
 from shardforge.sql.execute.context import ExecContext, Row
 from shardforge.sql.execute.dml.journal import is_step
-from shardforge.sql.execute.dml.rowwriter import IndexWriter
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWrites
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
-from shardforge.sql.execute.fastpath.row_stores import RowStore, Writes
+from shardforge.sql.execute.fastpath.row_stores import RowStore
 from shardforge.sql.execute.generated.source import Generated
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import may_wait
@@ -65,9 +65,11 @@ class OneRow(ABC):
         """Whether the table's subscribers must get this write apart from the transaction's others."""
         return self._published and store.transaction is not None and is_step(store.transaction, key)
 
-    def entries(self, store: RowStore, key: bytes, old: Row | None, new: Row | None, ctx: Parameters) -> Writes | None:
+    def entries(
+        self, store: RowStore, key: bytes, old: Row | None, new: Row | None, ctx: Parameters
+    ) -> RowWrites | None:
         """Lock the row's unique index entries, and return the writes of all its entries. None: it declines."""
-        writes: Writes = []
+        writes = RowWrites([])
         for index in self._indexes:
             before = None if old is None else index.entry(old, ctx)
             after = None if new is None else index.entry(new, ctx)
@@ -76,13 +78,15 @@ class OneRow(ABC):
             if self._published and index.index.unique and old is not None and new is not None:
                 return None
             if before is not None:
-                if before.unique and not (store.lock_old_key(key) and store.lock_old_key(before.key)):
+                if before.unique and index.is_referable and not store.lock_old_key(key):
                     return None
-                writes.append((before.key, None))
+                if before.unique and not store.lock_old_key(before.key):
+                    return None
+                writes.add(before, None)
             if after is not None:
                 if after.unique and not store.lock_new_key(after.key):
                     return None
-                writes.append((after.key, key))
+                writes.add(after, key)
         return writes
 
 
@@ -168,7 +172,7 @@ class UpdateByKey(ChangeByKey):
         self._update = update
 
     def _change(self, store: RowStore, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
-        made: tuple[bytes, Writes | None, Row] | None = self._update(self, store, key, value, ctx.params, ctx)
+        made: tuple[bytes, RowWrites | None, Row] | None = self._update(self, store, key, value, ctx.params, ctx)
         if made is None:
             return None
         patched, writes, returned = made

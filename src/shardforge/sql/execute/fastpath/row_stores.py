@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from shardforge.scheduler.yielding import DeclinedError
 from shardforge.shard.leader.local import Draft
+from shardforge.sql.execute.dml.rowwriter import RowWrites
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
@@ -36,7 +37,7 @@ class RowStore(ABC):
         """Lock a key, and return its newest version."""
 
     @abstractmethod
-    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
+    def write(self, key: bytes, value: bytes | None, entries: RowWrites | None, *, is_locked: bool = True) -> None:
         """Write or delete a row together with its index entries. A row under a new row number has no lock."""
 
     def lock_old_key(self, key: bytes) -> bool:
@@ -63,9 +64,10 @@ class InTransaction(RowStore):
         locked = self._open.try_lock(key, strength, policy)
         return None if locked is None else (0, locked.value)
 
-    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
-        if entries:
-            self._open.put_all([(key, None), *entries] if value is None else [*entries, (key, value)])
+    def write(self, key: bytes, value: bytes | None, entries: RowWrites | None, *, is_locked: bool = True) -> None:
+        if entries is not None and entries.writes:
+            writes: Writes = [(key, None), *entries.writes] if value is None else [*entries.writes, (key, value)]
+            self._open.put_all(writes, entries.unique)
         elif value is None:
             self._open.delete(key)
         else:
@@ -85,8 +87,10 @@ class AtLeader(RowStore):
     def lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
         return 0, self._draft.lock(key, strength)
 
-    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
-        self._draft.writes = [*entries, (key, value)] if entries else [(key, value)]
+    def write(self, key: bytes, value: bytes | None, entries: RowWrites | None, *, is_locked: bool = True) -> None:
+        if entries is not None and entries.unique:
+            _check_unique(entries, [lock[0] for lock in self._draft.locks])
+        self._draft.writes = [(key, value)] if entries is None else [*entries.writes, (key, value)]
 
     def add_row(self, vacant: list[bytes], writes: Writes) -> None:
         """Carry out what a `NewRow` has noted. Raises DeclinedError."""
@@ -113,5 +117,12 @@ class NewRow(RowStore):
         self.vacant.append(key)
         return 0, None
 
-    def write(self, key: bytes, value: bytes | None, entries: Writes | None, *, is_locked: bool = True) -> None:
-        self.key, self.writes = key, [*entries, (key, value)] if entries else [(key, value)]
+    def write(self, key: bytes, value: bytes | None, entries: RowWrites | None, *, is_locked: bool = True) -> None:
+        if entries is not None:
+            _check_unique(entries, self.vacant)
+        self.key, self.writes = key, [(key, value)] if entries is None else [*entries.writes, (key, value)]
+
+
+def _check_unique(entries: RowWrites, locked: list[bytes]) -> None:
+    for key in entries.unique:
+        assert key in locked, "a unique key is locked before it is written (rule R11)"

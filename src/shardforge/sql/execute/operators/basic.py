@@ -34,6 +34,7 @@ from shardforge.sql.execute.rows import (
     row_function,
 )
 from shardforge.sql.execute.spilling.sizes import size_of_rows
+from shardforge.txn.coordinator import LockStrength
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
@@ -127,8 +128,8 @@ class Change(Operator):
         super().__init__(columns)
         self.one_row: OneRow | None = None
         """The way of a change of one row."""
-        self.only_row: AccessReader | None = None
-        """The key of an UPDATE that begins by locking one row, and reads no other itself."""
+        self.only_row: tuple[AccessReader, LockStrength] | None = None
+        """The key and the lock of an UPDATE that begins by locking one row, and reads no other itself."""
         self.may_write = False
         """Whether rows are written one by one, as functions that are called for the next ones may look for them."""
 

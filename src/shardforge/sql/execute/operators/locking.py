@@ -20,7 +20,7 @@ from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.locking import set_back
 from shardforge.txn.rows import HeldLock
 
-POLICIES = {"block": WaitPolicy.BLOCK, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
+POLICIES = {"block": WaitPolicy.FOUND, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
 
 
 class Restart(Exception):  # noqa: N818 - not an error: the statement begins again
@@ -96,10 +96,10 @@ class LockRows(Operator):
         held = await run.transaction.lock(keys, self._strength, self._policy)
         refused = set()
         for lock in held:
-            if not lock.granted:
-                refused.add(lock.key)
-            elif lock.changed:
+            if lock.changed:
                 raise Restart
+            if not lock.granted and self._policy is WaitPolicy.SKIP:
+                refused.add(lock.key)
         if not refused:
             return rows
         return [row for row in rows if not any(row[at] in refused for at in self._keys)]

@@ -23,7 +23,7 @@ from shardforge.sql.session.reading import as_of
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked
-from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from shardforge.txn.coordinator import Isolation, Transaction, WaitPolicy
 
 ALLOCATIONS_MAX: Final = 4
 """If DDL overtakes four snapshots of one statement, it runs at the last of them with the newer catalog."""
@@ -132,10 +132,10 @@ async def _lock_only_row(
     """Lock the only row of an UPDATE, and say whether the plan suits it. The lock brings the catalog up to the row."""
     if prepared.executable is None or session.coordinator.is_alone or session.read_only or not transaction.sees_newest:
         return False
-    key = prepared.executable.only_key(session.context(), params)
-    if key is None:
+    lock = prepared.executable.only_lock(session.context(), params)
+    if lock is None:
         return False
-    [row] = await transaction.lock([key], LockStrength.NO_KEY_UPDATE, WaitPolicy.EXISTING)
+    [row] = await transaction.lock([lock[0]], lock[1], WaitPolicy.EXISTING)
     return row.value is not None and session.is_current(prepared)
 
 

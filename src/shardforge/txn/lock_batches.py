@@ -1,0 +1,104 @@
+"""Takes the keys of one `Transaction.lock` through their steps, in their order and with few calls."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from shardforge.scheduler.yielding import each
+from shardforge.shard.calls.lock_messages import PLAIN, Wish
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.txn.conditional_locks import lock_proposed, proposal
+from shardforge.txn.entry_locks import follow_entry, remote_wish
+from shardforge.txn.locking import holds, lock_in_turn, try_lock_row
+from shardforge.txn.many_rows import try_lock_rows
+from shardforge.txn.row_locks import KEYS_A_CALL, try_fetch
+from shardforge.txn.rows import Locked, WaitPolicy
+
+if TYPE_CHECKING:
+    from shardforge.txn.transaction import Transaction
+
+_PREFETCH_KEYS_MIN: Final = 64
+"""When at least this number of rows is locked at once, their newest versions are first read in one batch."""
+
+
+async def lock_portion(
+    transaction: Transaction,
+    wanted: Sequence[bytes],
+    strength: LockStrength,
+    policy: WaitPolicy,
+    are_entries: bool,
+    result: list[Locked],
+) -> bool:
+    """Lock the next `KEYS_A_CALL` keys that `result` lacks, and append them to it. False: a new key is taken.
+
+    When a key's leader is remote, the keys after it are asked for in the same round trip, ahead of their turn.
+    """
+    start = len(result)
+    keys = wanted[start : start + KEYS_A_CALL]
+    may_be_run = not are_entries and (policy is WaitPolicy.BLOCK or policy is WaitPolicy.FOUND)
+    if may_be_run and (together := try_lock_rows(transaction, keys, strength)) is not None:
+        result += together
+        return True
+    locks, wish = transaction.row_locks, _wish_of(strength, policy, are_entries)
+    is_plain = wish is PLAIN[strength]
+    if len(keys) >= _PREFETCH_KEYS_MIN:
+        try_fetch(transaction.coordinator.router, keys)
+    own: dict[bytes, bytes | None] = {}
+    if transaction.streamed is not None:
+        own = await _locked_intents(transaction, keys, strength)
+    for place, key in enumerate(each(keys), start):
+        saves_calls = place < len(wanted) - 1 or locks.has_ahead or not is_plain
+        if saves_calls and remote_wish(transaction, key, wish) is not None:
+            await _ask_ahead(transaction, wanted[place : place + locks.ahead_max], wish)
+        if key in own:
+            locked = Locked(key, granted=True, value=own[key], changed=False)
+        elif is_plain:
+            at_once = try_lock_row(transaction, key, strength, policy)
+            locked = at_once or await lock_in_turn(transaction, key, strength, policy)
+        else:
+            locked = await _lock_as_wished(transaction, key, strength, policy, wish)
+        result.append(locked)
+        if policy is WaitPolicy.NEW and locked.value is not None:
+            return False
+    return True
+
+
+def _wish_of(strength: LockStrength, policy: WaitPolicy, are_entries: bool) -> Wish:
+    if policy is WaitPolicy.PROPOSE:
+        return proposal(strength, is_entry=are_entries)
+    return Wish(strength, strength, strength) if are_entries else PLAIN[strength]
+
+
+async def _ask_ahead(transaction: Transaction, keys: Sequence[bytes], wish: Wish) -> None:
+    wishes = [remote_wish(transaction, key, wish) for key in each(keys)]
+    await transaction.row_locks.take_ahead(transaction, dict([one for one in wishes if one is not None]))
+
+
+async def _lock_as_wished(
+    transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, wish: Wish
+) -> Locked:
+    """Lock a proposed key, or an entry with the row that it names."""
+    while True:
+        before = transaction.locks.get(key)
+        if policy is WaitPolicy.PROPOSE:
+            locked = await lock_proposed(transaction, key, strength)
+        else:
+            at_once = try_lock_row(transaction, key, strength, policy)
+            locked = at_once or await lock_in_turn(transaction, key, strength, policy)
+        row = locked.value
+        if row is None or wish.named is None or await follow_entry(transaction, key, before, row, strength):
+            return locked
+
+
+async def _locked_intents(
+    transaction: Transaction, keys: Sequence[bytes], strength: LockStrength
+) -> dict[bytes, bytes | None]:
+    """Return the values of the transaction's intents on those keys that are locked strongly enough already."""
+    unbuffered = [key for key in keys if key not in transaction.writes.values]
+    if transaction.row_locks.spans is None:
+        return await transaction.intents_on([key for key in unbuffered if holds(transaction, key, strength)])
+    own = await transaction.intents_on(unbuffered)
+    if strength <= LockStrength.NO_KEY_UPDATE:
+        return own
+    return {key: value for key, value in own.items() if holds(transaction, key, strength)}
