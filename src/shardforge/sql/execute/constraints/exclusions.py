@@ -71,7 +71,9 @@ class Comparison:
         self._is_same = operators[-1].oprname == "~="
 
     def exclude(self, one: Values, other: Values, ctx: Any) -> bool:
-        """Whether all operators hold."""
+        """Whether all operators hold. `other` may be any row of the index, and none holds for its NULLs."""
+        if None in other:
+            return False
         return all(test(ctx.eval, a, b) for test, a, b in zip(self._tests, one, other, strict=True))
 
     def candidates(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
