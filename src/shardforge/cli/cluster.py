@@ -22,6 +22,7 @@ from rich.progress import Progress, TaskID, track
 from rich.table import Table
 
 from shardforge.cli import cluster_tables as tables
+from shardforge.cli.integrity import check_constraints
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
 from shardforge.errors import DatabaseError, StorageError
@@ -114,23 +115,34 @@ def events(remote: Remote, json_: JsonOption = False, watch: WatchOption = False
 
 @app.command()
 @with_remote
-def verify(remote: Remote, json_: JsonOption = False) -> None:
+def verify(
+    remote: Remote,
+    json_: JsonOption = False,
+    constraints: Annotated[
+        bool, typer.Option("--constraints", help="Also check all constraints and indexes against the rows.")
+    ] = False,
+) -> None:
     """Compare all replicas byte for byte, under any load.
 
-    Exit code 1 when replicas differ, 3 when some could not be compared.
+    Exit code 1 when replicas differ or something is broken, 3 when something could not be checked.
     """
     found = list(_verify(remote, quiet=json_))
     equal = all(shard["equal"] for shard in found)
     complete = all(shard["complete"] for shard in found)
-    if json_:
-        typer.echo(json.dumps({"equal": equal, "complete": complete, "shards": found}, indent=2))
-    else:
+    document: dict[str, Any] = {"equal": equal, "complete": complete, "shards": found}
+    if not json_:
         Console().print(tables.replicas(found))
         for shard, replica in ((s, r) for s in found for r in s["replicas"] if r["error"]):
             typer.echo(f"shard {shard['id']}, node {replica['node']}: {replica['error']}", err=True)
-    if not equal:
+    states = set()
+    if constraints:
+        document["constraints"] = check_constraints(remote, quiet=json_)
+        states = {finding["state"] for finding in document["constraints"]["findings"]}
+    if json_:
+        typer.echo(json.dumps(document, indent=2))
+    if not equal or "broken" in states:
         raise typer.Exit(EXIT_DIFFERENT)
-    if not complete:
+    if not complete or "unchecked" in states:
         raise typer.Exit(EXIT_INCOMPLETE)
 
 

@@ -34,6 +34,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
+from shardforge.node.integrity import BEGIN_CHECK, POLL_CHECK, IntegrityChecks
 from shardforge.node.keyring import Keyring
 from shardforge.node.lifecycle import Lifecycle
 from shardforge.node.membership.address import AddressAnnouncer
@@ -336,6 +337,7 @@ class Node:
             self.operations.leader_of,
             lambda: None if self.instance is None else self.instance.workers,
         )
+        IntegrityChecks(self.id, peering.calls, peering.gate, self.clock, lambda: self.instance)
         founders = {NodeId(n): address for n, address in founding.nodes.items()}
         self.lifecycle = Lifecycle(
             self.live,
@@ -356,7 +358,7 @@ class Node:
         )
         tcp.serve_strangers(STATUS.name, self.operations.status_for_stranger)
         for_operators: list[Method[Any, Any]] = [VERIFY, LOCKS, LEAVE, DECOMMISSION, SPLIT, MERGE, MOVE, SCATTER]
-        for method in (*for_operators, MAY_STOP, CHECK_STOP, *standby.METHODS):
+        for method in (*for_operators, MAY_STOP, CHECK_STOP, BEGIN_CHECK, POLL_CHECK, *standby.METHODS):
             tcp.open_to_operators(method.name)
         if local.directory is not None:
             self._disk = DiskWatch(self.host, local.directory, self._blocking, self.clock)

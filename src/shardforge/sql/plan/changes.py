@@ -74,8 +74,8 @@ class ChangePlanner:
             references=self._references(table),
             referencing=[],
             defaults={},
-            domains=self._domains(table, bound.row),
-            within=self._within(table),
+            domains=self.domains(table, bound.row),
+            within=self.within(table),
             partitions=self._partitions(table, kept),
             given=_given(bound),
             published_in=self._published_in(table),
@@ -156,8 +156,8 @@ class ChangePlanner:
                 for c in table.columns
                 if c.default is not None and c.id in set_to_default
             },
-            domains=self._domains(table, {c.id: ColumnId(c.id) for c in table.columns}),
-            within=self._within(table),
+            domains=self.domains(table, {c.id: ColumnId(c.id) for c in table.columns}),
+            within=self.within(table),
             partitions=self._partitions(table, kept),
             refusals=refusals(self._catalog, table),
             published_in=self._published_in(table),
@@ -173,7 +173,7 @@ class ChangePlanner:
         triggers = [replace_struct(t, enabled="O" if t.enabled in ("R", "A") else "D") for t in table.triggers]
         return replace_struct(table, triggers=tuple(triggers), foreign_keys_off=True)
 
-    def _within(self, table: Table) -> tuple[Membership, ...]:
+    def within(self, table: Table) -> tuple[Membership, ...]:
         """What a partition holds, at each level."""
         found: list[Membership] = []
         below, names = table, {column.id: column.id for column in table.columns}
@@ -230,7 +230,8 @@ class ChangePlanner:
         owner = tree.ColumnRef(ColumnId(OWNER_COLUMN), oids.OID)
         return Partitions(InheritanceMap(table.id), (owner,), changes, attnums)
 
-    def _domains(self, table: Table, row: Mapping[int, ColumnId]) -> tuple[tuple[int, Expression], ...]:
+    def domains(self, table: Table, row: Mapping[int, ColumnId]) -> tuple[tuple[int, Expression], ...]:
+        """The values of the columns that have domains or composite types, under the rules of those."""
         checked = [c for c in table.columns if (c.domain or c.type_oid in RECORD_OIDS) and not c.dropped]
         if not checked:
             return ()

@@ -51,16 +51,17 @@ def tables_used(
         named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
         if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
             uses.append((named, TableLockMode.ACCESS_SHARE))
-    return _strongest(uses)
+    return strongest(uses)
 
 
 def used_by_partition(partition: Table, catalog: CatalogSnapshot, *, updates: bool) -> tuple[TableUse, ...]:
     """What an INSERT has to lock for one more partition. `updates` says that it has ON CONFLICT DO UPDATE."""
     related = _related(partition, catalog, {}, loses_keys=updates)
-    return _strongest([(table, TableLockMode.ROW_EXCLUSIVE) for table in related])
+    return strongest([(table, TableLockMode.ROW_EXCLUSIVE) for table in related])
 
 
-def _strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[TableUse, ...]:
+def strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[TableUse, ...]:
+    """Give each table its strongest mode, in order of oid."""
     found: dict[int, TableUse] = {}
     for table, mode in uses:
         known = found.get(table.id)

@@ -1,0 +1,101 @@
+"""Runs `cluster verify --constraints` at the node that was asked, while the command polls for its findings.
+
+A check may take hours, and keeps a snapshot. So it ends by itself when nobody polls it any more.
+It sends other nodes only ordinary reads, which the previous release answers too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.ids import NodeId
+from shardforge.ports import Clock
+from shardforge.rpc.calls import NOTHING, Calls, Method
+from shardforge.scheduler.waiting import Signal, cancel_all, ended
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.ddl.integrity.findings import Finding
+from shardforge.sql.session.background.integrity import IntegrityCheck
+from shardforge.sql.session.instance import Instance
+from shardforge.versions import ClusterVersion, VersionGate
+
+POLL_SECONDS: Final = 1.0
+ABANDONED_SECONDS: Final = 30.0
+FINDINGS_A_POLL: Final = 200
+
+
+class CheckProgress(msgspec.Struct, frozen=True):
+    """How many tables are checked, and the next findings."""
+
+    tables: int
+    checked: int
+    findings: list[Finding]
+    done: bool
+
+
+BEGIN_CHECK = Method("constraints.begin", NOTHING, tuple[NodeId, int], since=ClusterVersion.V0_6)
+"""It returns the node and the number of a new check."""
+POLL_CHECK = Method("constraints.poll", tuple[NodeId, int, int], CheckProgress, 20.0, since=ClusterVersion.V0_6)
+"""It takes those two, and the number of findings that the caller has."""
+
+
+class IntegrityChecks:
+    """The running checks of one node."""
+
+    def __init__(
+        self, node: NodeId, calls: Calls, gate: VersionGate, clock: Clock, instance: Callable[[], Instance | None]
+    ) -> None:
+        self._node = node
+        self._calls = calls
+        self._gate = gate
+        self._instance = instance
+        self._last = clock.wall_us()  # so a number from before a restart names no new check
+        self._running: dict[int, tuple[IntegrityCheck, asyncio.Task[None], Signal]] = {}
+        calls.answer(BEGIN_CHECK, self._on_begin)
+        calls.answer(POLL_CHECK, self._on_poll)
+
+    async def _on_begin(self, _nothing: None) -> tuple[NodeId, int]:
+        instance = self._instance()
+        if instance is None or instance.is_stale:
+            raise ConsensusError(f"node {self._node} does not serve at present", hint="Try again in a moment.")
+        self._last += 1
+        check = IntegrityCheck(instance)
+        self._running[self._last] = check, instance.spawn(preemptible(check.run())), Signal()
+        _ = instance.spawn(self._end_when_abandoned(self._last))
+        return self._node, self._last
+
+    async def _end_when_abandoned(self, number: int) -> None:
+        _, task, polled = self._running[number]
+        try:
+            while await polled.wait(ABANDONED_SECONDS):
+                continue
+        finally:
+            del self._running[number]
+        await cancel_all([task])
+
+    async def _on_poll(self, asked: tuple[NodeId, int, int]) -> CheckProgress:
+        node, number, known = asked
+        if node != self._node:  # a load balancer has chosen another node for this call
+            if not self._gate.allows(POLL_CHECK.since):
+                hint = "Give --host the address of one node, or finish the upgrade first."
+                raise ConsensusError(f"the check runs at node {node}", "55000", hint=hint)
+            return await self._calls.to(node, POLL_CHECK, asked)
+        if number not in self._running:
+            raise self._interrupted()
+        check, task, polled = self._running[number]
+        polled.send()
+        await ended(task, POLL_SECONDS)
+        if task.cancelled():
+            raise self._interrupted()
+        if task.done():
+            task.result()
+        end = known + FINDINGS_A_POLL
+        done = task.done() and end >= len(check.findings)
+        return CheckProgress(check.tables, check.checked, check.findings[known:end], done)
+
+    def _interrupted(self) -> DatabaseError:
+        return ConsensusError(f"the check at node {self._node} was interrupted", hint="Try again in a moment.")

@@ -1,0 +1,99 @@
+"""Checks a foreign key by sorting the keys of the referring and of the referenced rows together.
+
+All partitions of both sides share one sort, so each is read once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeAlias
+
+from shardforge.sql.bind.partitions import attnums_in, partitions_of, with_partitions
+from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.ddl.backfill.by_rows import Row, has_rows
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.integrity.findings import Finding, Subject
+from shardforge.sql.ddl.integrity.sorting import Batches, Item, Sorter, items_of, unsharded
+from shardforge.sql.execute.constraints.key_types import KeyTypes
+from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
+from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
+from shardforge.sql.plan.changes import referenced
+from shardforge.sql.plan.table_changes import Referenced
+
+Pick: TypeAlias = Callable[[Row], Sequence[Any]]
+
+
+def own_keys(catalog: CatalogSnapshot, table: Table) -> list[ForeignKey]:
+    """The foreign keys of a table, without those that it has as a partition of another."""
+    above = None if table.bound is None else catalog.table_by_id(table.bound.parent)
+    inherited = () if above is None else [key.oid for key in above.foreign_keys]
+    return [key for key in table.foreign_keys if key.parent not in inherited]
+
+
+async def check_foreign_key(ddl: Ddl, findings: list[Finding], table: Table, key: ForeignKey) -> None:
+    """Find the orphans of a table, or of its partitions."""
+    sources: list[tuple[Subject, ForeignKey]] = []
+    for leaf, own in _leaves(ddl.catalog, table, key):
+        subject = Subject(ddl, findings, leaf, "foreign key", own.name)
+        if not (own.validated and own.enforced):
+            subject.note("skipped", "NOT VALID" if own.enforced else "NOT ENFORCED")
+        elif await has_rows(ddl, leaf):
+            sources.append((subject, own))
+    if not sources:
+        return
+    target = ddl.existing_table(key.target)
+    keys = ReferencedKeys(Referenced(key, unsharded(target), referenced(ddl.catalog, key, target).index))
+    with Sorter(ddl) as sorter:
+        for part in with_partitions(ddl.catalog, target):
+            if part.partitioning is None:
+                names = attnums_in(target, part)
+                await sorter.add(_parents(ddl, part, [names[attnum] for attnum in key.target_columns], keys))
+        for number, (subject, own) in enumerate(sources):
+            await sorter.add(_children(subject, own, number, keys))
+        parent = None
+        for item in sorter.ordered():  # a parent comes right before its children
+            if len(item) == 1:
+                parent = item[0]
+            elif item[0] != parent:
+                subject, own = sources[item[1]]
+                subject.broken("orphans", _described, subject, own, item[2])
+
+
+def _leaves(catalog: CatalogSnapshot, table: Table, key: ForeignKey) -> Iterator[tuple[Table, ForeignKey]]:
+    if table.partitioning is None:
+        yield table, key
+    for partition in partitions_of(catalog, table):
+        for own in partition.foreign_keys:
+            if own.parent == key.oid:
+                yield from _leaves(catalog, partition, own)
+
+
+def _picker(table: Table, attnums: Sequence[int]) -> Pick:
+    position = stored_positions(table)
+    return picker([position[attnum] for attnum in attnums])
+
+
+def _parents(ddl: Ddl, table: Table, attnums: Sequence[int], keys: ReferencedKeys) -> Batches:
+    pick = _picker(table, attnums)
+    return items_of(ddl, table, lambda _, row: [] if None in (values := pick(row)) else [(keys.of(values, ddl),)])
+
+
+def _children(subject: Subject, key: ForeignKey, number: int, keys: ReferencedKeys) -> Batches:
+    ddl, table = subject.ddl, subject.table
+    pick, to_target = _picker(table, key.columns), KeyTypes(table, key, ddl.existing_table(key.target)).to_target
+
+    def make(row_key: bytes, row: Row) -> list[Item]:
+        values = pick(row)
+        if None not in values:
+            return [(keys.of(to_target(values), ddl), number, row_key)]
+        if key.match_full and any(value is not None for value in values):
+            subject.broken("partly null keys", _described, subject, key, row_key)
+        return []
+
+    return items_of(ddl, table, make)
+
+
+def _described(subject: Subject, key: ForeignKey, row_key: bytes) -> str:
+    row = subject.scanned(row_key)
+    return f"{subject.columns(row, key.columns)} in {subject.row(row_key, row)}"

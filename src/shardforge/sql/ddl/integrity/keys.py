@@ -1,0 +1,124 @@
+"""Checks the constraints that compare the rows of one table: primary keys, unique keys and exclusions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from typing import Any
+
+from msgspec.structs import replace
+
+from shardforge.encoding.keys import is_shape, key_encoder
+from shardforge.encoding.storedtypes import subtype_of
+from shardforge.scheduler.yielding import each
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.ddl.backfill.by_rows import Row, index_writer, scan_rows
+from shardforge.sql.ddl.integrity.findings import Subject
+from shardforge.sql.ddl.integrity.indexes import keyed_row
+from shardforge.sql.ddl.integrity.sorting import Item, Sorter, items_of, unsharded
+from shardforge.sql.execute.constraints.exclusions import Comparison
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.execute.expressions.calls import comparer_of
+from shardforge.sql.execute.spilling.sizes import size_of
+from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
+from shardforge.sql.types import oids
+
+
+async def check_primary(subject: Subject, index: Index) -> None:
+    """Check that each row lies under its own key. If so, no two rows can have the same one."""
+    ddl, table = subject.ddl, subject.table
+    writer = RowWriter(replace(table, indexes=(index,)))
+    is_proven = set(table.sharding.shard_key) <= set(writer.key_columns)
+    async with aclosing(scan_rows(ddl, table, ddl.transaction)) as chunks:
+        async for chunk in chunks:
+            for key, row in chunk:
+                if writer.row_key(row) != key:
+                    is_proven = False
+                    subject.broken("rows under a wrong key", subject.row, key, row)
+    if index.is_primary_key and not is_proven:
+        await check_unique(subject, index)
+
+
+async def check_unique(subject: Subject, index: Index) -> None:
+    """Count the rows whose key an earlier row has too."""
+    ddl, context = subject.ddl, subject.ddl.ctx.execution
+    writer = index_writer(ddl, unsharded(subject.table), replace(index, unique=True))
+
+    def make(key: bytes, row: Row) -> list[Item]:
+        entry = writer.entry(row, context)
+        return [(entry.key, key)] if entry is not None and entry.unique else []
+
+    with Sorter(ddl) as sorter:
+        await sorter.add(items_of(ddl, subject.table, make))
+        for _, items in sorter.groups():
+            _, first = next(items)
+            for _, other in items:
+                subject.broken("duplicates", _pair, subject, writer, first, other)
+
+
+async def check_exclusion(subject: Subject, index: Index) -> None:
+    """Count rows without which the constraint would hold. Each is compared with the earlier ones that reach it."""
+    ddl, table, context = subject.ddl, unsharded(subject.table), subject.ddl.ctx.execution
+    writer = index_writer(ddl, table, index)
+    comparison, sweep = Comparison(writer), _Sweep(index, context)
+    group_of, places = IndexSpace(table, guard_of(index)).unique_key, equal_places(index)
+
+    def make(key: bytes, row: Row) -> list[Item]:
+        if not writer.entries(row, context) or None in (values := writer.values(row, context)):
+            return []
+        group = group_of([values[place] for place in places], ())
+        return [(group + sweep.start(values), group, key, tuple(values))]
+
+    with Sorter(ddl) as sorter, context.account() as account:
+        await sorter.add(items_of(ddl, subject.table, make))
+        current = None
+        earlier: list[tuple[bytes, Row, int]] = []
+        for _, group, key, values in sorter.ordered():
+            earlier = [one for one in each(earlier) if group == current and sweep.reaches(one[1], values)]
+            current = group
+            other = next((one for one in each(earlier) if comparison.exclude(one[1], values, context)), None)
+            if other is not None:
+                subject.broken("conflicts", _pair, subject, writer, other[0], key)
+            elif not earlier or earlier[-1][1] != values:  # under <>, one row stands for all that equal it
+                earlier.append((key, values, size_of(values)))
+                account.release()
+                account.hold_bytes(sum([size for _, _, size in earlier]))
+
+
+class _Sweep:
+    """Orders rows by their first column of shapes, or of ranges under &&. Without one, each row reaches all others."""
+
+    def __init__(self, index: Index, context: Any) -> None:
+        self._context = context.eval
+        self._place: int | None = None
+        for place, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
+            operator, kind = pgdata.operator_by_oid(oid), part.type_oid
+            assert operator is not None, "exclusions have built-in operators"
+            if is_shape(kind) or (subtype_of(kind) and operator.oprname == "&&"):
+                self._place = place
+                self._extent = EXTENTS[kind] if is_shape(kind) else None
+                self._overlaps = comparer_of(operator.oprcode, kind, kind)
+                self._encode = key_encoder([(oids.FLOAT8 if is_shape(kind) else kind, False, False)])
+                break
+
+    def start(self, values: Sequence[Any]) -> bytes:
+        """Encode the left end of a row."""
+        if self._place is None:
+            return b""
+        value = values[self._place]
+        return self._encode([value if self._extent is None else self._extent(value)[0]])
+
+    def reaches(self, earlier: Row, later: Row) -> bool:
+        """Whether a row may conflict with a later one, or with any behind that."""
+        if self._place is None:
+            return True
+        one, other = earlier[self._place], later[self._place]
+        if self._extent is None:
+            return bool(self._overlaps(self._context, one, other))
+        return not greatest(self._extent(one)[1]) < least(self._extent(other)[0])
+
+
+def _pair(subject: Subject, writer: IndexWriter, one: bytes, other: bytes) -> str:
+    return f"{keyed_row(subject, writer, one)} and {keyed_row(subject, writer, other)}"

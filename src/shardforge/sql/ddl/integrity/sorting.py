@@ -1,0 +1,76 @@
+"""Scans of a table at the check's snapshot, and the sort that brings equal keys together in bounded memory."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from contextlib import aclosing
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
+
+from msgspec.structs import replace
+
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.catalog.descriptors import Sharding, Table
+from shardforge.sql.ddl.backfill.by_rows import Row, scan_rows
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.execute.ordering import sort_by_first
+from shardforge.sql.execute.spilling.accounts import Account
+from shardforge.sql.execute.spilling.merge_sort import MergeSort
+
+Item: TypeAlias = tuple[Any, ...]
+"""The bytes by which it is sorted, and then anything."""
+Batches: TypeAlias = AsyncGenerator[list[Item], None]
+
+_FIRST: Final = itemgetter(0)
+_BATCH_ITEMS: Final = 1024
+
+
+def unsharded(table: Table) -> Table:
+    """The table with keys that depend on their values alone, so that equal values under two shard keys meet."""
+    return replace(table, sharding=Sharding("range"))
+
+
+async def items_of(ddl: Ddl, table: Table, make: Callable[[bytes, Row], Iterable[Item]]) -> Batches:
+    """Give the items that `make` returns for each row and its key."""
+    items: list[Item] = []
+    async with aclosing(scan_rows(ddl, table, ddl.transaction)) as chunks:
+        async for chunk in chunks:
+            for key, row in chunk:
+                items += make(key, row)
+                if len(items) >= _BATCH_ITEMS:  # one row may have thousands of terms
+                    yield items
+                    items = []
+            yield items
+            items = []
+
+
+class Sorter:
+    """A stable sort of items. What exceeds `sql.work_memory` goes to a file."""
+
+    def __init__(self, ddl: Ddl) -> None:
+        self._account: Account = ddl.ctx.execution.account()
+        self._sort = MergeSort(sort_by_first, _FIRST, self._account.file)
+
+    def __enter__(self) -> Sorter:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self._account.close()
+
+    async def add(self, batches: Batches) -> None:
+        """Take all items of a scan."""
+        async with aclosing(batches):
+            async for items in batches:
+                self._sort.add(items, self._account)
+
+    def ordered(self) -> Iterator[Item]:
+        """Give all items in their order, and equal ones as they were added."""
+        self._sort.finish(self._account)
+        for items in self._sort.ordered():
+            yield from each(items)
+            yield_point()
+
+    def groups(self) -> Iterator[tuple[bytes, Iterator[Item]]]:
+        """Give each key with its items."""
+        return groupby(self.ordered(), _FIRST)

@@ -1,0 +1,63 @@
+"""Runs all checks of one table, at the snapshot of a REPEATABLE READ transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+
+from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.integrity.findings import Finding, Subject
+from shardforge.sql.ddl.integrity.foreign_keys import check_foreign_key, own_keys
+from shardforge.sql.ddl.integrity.indexes import check_index
+from shardforge.sql.ddl.integrity.keys import check_exclusion, check_primary, check_unique
+from shardforge.sql.ddl.integrity.rows import check_rows
+
+
+def tables_involved(catalog: CatalogSnapshot, oid: int) -> list[Table]:
+    """A table, and then the others whose rows or definitions its check reads. It is empty if the table is gone."""
+    found: dict[int, Table] = {}
+    table = above = catalog.table_by_id(oid)
+    while above is not None:
+        found[above.id] = above
+        above = None if above.bound is None else catalog.table_by_id(above.bound.parent)
+    for key in () if table is None else own_keys(catalog, table):
+        for side in filter(None, (table, catalog.table_by_id(key.target))):
+            found.update({part.id: part for part in with_partitions(catalog, side)})
+    return list(found.values())
+
+
+async def check_table(ddl: Ddl, table: Table) -> list[Finding]:
+    """Check a table's constraints and indexes. Their functions run as its owner, as they do in REINDEX."""
+    findings: list[Finding] = []
+    for key in own_keys(ddl.catalog, table):
+        with Subject(ddl, findings, table, "foreign key", key.name).checking():
+            await check_foreign_key(ddl, findings, table, key)
+    if table.partitioning is not None:  # its partitions have the rows, and all its other constraints
+        return findings
+    with Subject(ddl, findings, table, "table", table.name).checking(), ddl.ctx.as_owner(table):
+        await check_rows(ddl, findings, table)
+    for index in table.indexes:
+        for kind, check in _checks_of(index):
+            subject = Subject(ddl, findings, table, kind, index.name or table.name)
+            if index.state != "public":
+                subject.note("skipped", "it is being built or dropped, or its build has failed")
+            elif not index.is_usable:
+                subject.note("unchecked", "this node lacks the library ICU that has made its keys (0A000)")
+            else:
+                with subject.checking(), ddl.ctx.as_owner(table):
+                    await check(subject, index)
+    return findings
+
+
+def _checks_of(index: Index) -> Iterator[tuple[str, Callable[[Subject, Index], Awaitable[None]]]]:
+    if index.primary:
+        yield "primary key" if index.is_primary_key else "table", check_primary
+    elif index.exclusion:
+        yield "exclusion", check_exclusion
+    elif index.admits_once:
+        yield "primary key" if index.is_primary_key else "unique key", check_unique
+    if not index.primary and index.method not in NEAREST:
+        yield "index", check_index
