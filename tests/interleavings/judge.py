@@ -1,31 +1,41 @@
-"""The judge of an outcome. It knows no scene, and computes no answer: PostgreSQL must give each one that it accepts.
+"""The judge of an outcome. It knows no scene, and computes no row: PostgreSQL must give each one that it accepts.
 
-An outcome that is not PostgreSQL's needs a witness: other steps, for which PostgreSQL has just these answers and rows.
-Each way to make a witness is a serial order, or a rule of docs/transactions.md whose conditions the judge checks.
+An outcome that is not PostgreSQL's needs a witness. That is a serial order, or it follows from these rules of
+docs/transactions.md:
+
+- A statement that has waited may begin again. At the higher levels it keeps its snapshot, unless it waited for a table.
+- A key that exists is refused at once, unless an open transaction has removed it.
+- A foreign key accepts a parent that was committed after the snapshot.
+- A deferred unique key is locked only when it is checked.
+- At the higher levels, a transaction may get 40001 after another one has committed a change, and 40P01 while another
+  one waits. At READ COMMITTED, PostgreSQL must have that error too.
+- SERIALIZABLE reads as REPEATABLE READ does, and the transactions that commit have a serial order.
+
+Transactions that do not commit are judged too. A serial order excuses neither a missing wait nor a wrong snapshot.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import permutations, product
+from collections.abc import Collection, Iterable
+from functools import cached_property
 from typing import NamedTuple
 
 from tests.interleavings.playing import Answer, Outcome
 from tests.interleavings.reference import Recorded
-from tests.interleavings.scenes import Scene, Step
+from tests.interleavings.scenes import CONTROL, Scene, Step
+from tests.interleavings.witnesses import History, Witness
 
-CONFLICT, DEADLOCK = "40001", "40P01"
-FAIL, NOTHING = "SELECT 1 / 0", "SELECT 1"
-
-Witness = list[tuple[int | None, Step]]
-"""Steps, each with the number of the scene's step whose answer it must give, if there is one."""
+CONFLICT, DEADLOCK, NO_PARENT = Answer("40001"), Answer("40P01"), Answer("23503")
+KEY_EXISTS = (Answer("23505"), Answer("23P01"), Answer("INSERT 0 0"))
+CHANGES = ("INSERT", "UPDATE", "DELETE", "MERGE")
+DDL = ("CREATE", "ALTER", "DROP", "TRUNCATE")
 
 
 class Verdict(NamedTuple):
     accepted: bool
     reason: str
     step: int | None = None
-    """The step at which the fault shows."""
+    """The step at which a fault shows."""
 
 
 class Judge:
@@ -37,95 +47,147 @@ class Judge:
         if theirs is None:
             raise LookupError(f"PostgreSQL's outcome is not recorded: {scene}")
         self.theirs = theirs
-        self._as_sent = sorted(range(len(self._steps)), key=ours.sent.__getitem__)
-        self._transactions = _transactions(self._steps)
-        self._retries = [n for n in self._as_sent if ours.answers[n].status in (CONFLICT, DEADLOCK)]
+        self._history = History(self._steps, ours)
+        self._retries = [step for step in self._history.as_ended if ours.answers[step] in (CONFLICT, DEADLOCK)]
 
     def verdict(self) -> Verdict:
         ours, theirs = self._ours, self.theirs
-        if (ours.answers, ours.tables) == (theirs.answers, theirs.tables):
-            return Verdict(True, "as in PostgreSQL")
-        differing = [n for n in self._as_sent if ours.answers[n] != theirs.answers[n]]
-        first = min(differing, key=ours.ended.__getitem__, default=None)
-        if not self._constraints_hold():
+        first = next((step for step in self._history.as_ended if ours.answers[step] != theirs.answers[step]), None)
+        if ours.tables != theirs.tables and not self._constraints_hold():
             return Verdict(False, "a constraint is broken", first)
+        if (step := self._missing_wait()) is not None:
+            return Verdict(False, "a statement does not wait", step)
+        if first is None and ours.tables == theirs.tables:
+            return Verdict(True, "as in PostgreSQL")
         for step in self._retries:
             if not self._may_demand_retry(step):
-                return Verdict(False, f"a {ours.answers[step].status} that PostgreSQL lacks", step)
-        if any(self._proves(witness, self._scene.level) for witness in self._restarts(self._retries)):
-            return Verdict(True, "a statement that waited has begun again, or must be retried")
-        if any(self._proves(witness, "committed") for witness in self._serial_orders(self._transactions)):
-            return Verdict(True, "a serial order", first)
-        return Verdict(False, "answers or rows that nothing explains", first)
+                return Verdict(False, f"a {ours.answers[step]} that PostgreSQL lacks", step)
+        if first is not None and self._has_wrong_snapshot(first):
+            return Verdict(False, "a query has the wrong snapshot", first)
+        if reason := self._explanation(first):
+            return Verdict(True, reason)
+        return Verdict(False, "nothing explains the answers and rows", first)
 
-    def _play(self, witness: Witness, level: str) -> Outcome | None:
+    def _explanation(self, first: int | None) -> str | None:
+        if self._follows_from_restarts(self._retries):
+            return "a transaction must be retried" if self._retries else "a statement has begun again"
+        settled = [*self._retries, *self._refused_keys]
+        if self._refused_keys and self._follows_from_restarts(settled):
+            return "a key that exists is refused at once"
+        if self._is_serial(self._history.transactions, settled):
+            return "a serial order"
+        if first is not None and self._has_newer_parent(first, settled):
+            return "a foreign key accepts a parent that is newer than the snapshot"
+        return None
+
+    # ---- witnesses -------------------------------------------------------------------------------
+
+    def _play(self, witness: Witness, level: str = "committed") -> Outcome | None:
         return self._reference.outcome(self._scene.schema, level, [step for _, step in witness])
 
-    def _proves(self, witness: Witness, level: str) -> bool:
-        found = self._play(witness, level)
-        if found is None or found.tables != self._ours.tables:
-            return False
-        return all(
-            n is None or self._ours.answers[n] == its for (n, _), its in zip(witness, found.answers, strict=True)
+    def _answers_alike(self, witness: Witness, found: Outcome | None) -> bool:
+        return found is not None and all(
+            step is None or self._ours.answers[step] == answer
+            for (step, _), answer in zip(witness, found.answers, strict=True)
+        )
+
+    def _is_proven(self, witnesses: Iterable[Witness], level: str = "committed") -> bool:
+        played = ((witness, self._play(witness, level)) for witness in witnesses)
+        return any(self._answers_alike(one, found) and found.tables == self._ours.tables for one, found in played)
+
+    def _is_serial(self, transactions: list[list[int]], settled: Collection[int]) -> bool:
+        return self._is_proven(self._history.serial_orders(transactions, settled))
+
+    def _follows_from_restarts(self, settled: Collection[int]) -> bool:
+        history, level = self._history, self._scene.level
+        witnesses = list(history.restarts(settled, keep_snapshots=level != "committed"))
+        if any(step.sql.startswith((*DDL, "LOCK")) for step in self._steps):
+            witnesses += history.restarts(settled, keep_snapshots=False)
+        return self._is_proven(witnesses, level) or (
+            level == "serializable"
+            and self._is_serial(history.committed, settled)
+            and self._is_proven(witnesses, "repeatable")
         )
 
     def _constraints_hold(self) -> bool:
-        """Whether PostgreSQL takes the rows. This only names a fault: no witness has rows that break a constraint."""
-        found = self._play([(None, Step("A", self._scene.schema.refill(self._ours.tables)))], "committed")
+        """Whether PostgreSQL takes the rows. No witness breaks a constraint either, also none that a scene adds."""
+        found = self._play([(None, Step("A", self._scene.schema.refill(self._ours.tables)))])
         return found is None or not found.answers[0].failed
 
-    def _cast(self, step: int, settled: Sequence[int]) -> tuple[int | None, Step]:
-        """A step for a witness. One whose answer a rule has settled is replaced by one that has the same effect."""
-        session, sql = self._steps[step]
-        if step not in settled:
-            return step, self._steps[step]
-        return None, Step(
-            session, "ROLLBACK" if sql == "COMMIT" else FAIL if self._ours.answers[step].failed else NOTHING
+    # ---- rules -----------------------------------------------------------------------------------
+
+    @cached_property
+    def _refused_keys(self) -> list[int]:
+        """The steps that have met a key which exists, whether the other transactions commit or not."""
+        found: list[int] = []
+        for step in self._history.as_ended:
+            if self._ours.answers[step] in KEY_EXISTS:
+                ends = [self._history.after_others(step, end, found + self._retries) for end in ("ROLLBACK", "COMMIT")]
+                if all(self._answers_alike(witness, self._play(witness)) for witness in ends):
+                    found.append(step)
+        return found
+
+    def _missing_wait(self) -> int | None:
+        """The first step that waits in PostgreSQL, if it has no right to go on here. Later waits depend on races."""
+        ours, theirs = self._ours, self.theirs
+        for step, (_, sql) in enumerate(self._steps):
+            if ours.waited(step) or step in self._retries:
+                return None
+            if theirs.waited(step):
+                if ours.answers[step] in KEY_EXISTS:
+                    return None if step in self._refused_keys else step
+                checks = sql.startswith("SET CONSTRAINTS") or step == self._history.transaction_of(step)[-1]
+                deferred = "UNIQUE INITIALLY DEFERRED" in self._scene.schema.definition
+                return None if deferred and checks and not sql.startswith("SELECT") else step
+            if ours.answers[step] != theirs.answers[step]:
+                return None
+        return None
+
+    def _has_wrong_snapshot(self, first: int) -> bool:
+        """Whether the first answer that differs is that of a plain query, before which nobody has waited."""
+        both = (self._ours, self.theirs)
+        waited = any(one.waited(step) for one in both for step in range(first + 1))
+        return _only_reads(self._steps[first].sql) and not waited and not any(one.answers[first].failed for one in both)
+
+    def _has_newer_parent(self, first: int, settled: Collection[int]) -> bool:
+        """Whether the first difference is a parent that PostgreSQL misses, and finds with a new snapshot."""
+        return (
+            self.theirs.answers[first] == NO_PARENT
+            and self._is_proven(self._history.restarts(settled, keep_snapshots=False))
+            and (self._scene.level != "serializable" or self._is_serial(self._history.committed, settled))
         )
 
-    def _serial_orders(self, transactions: Sequence[list[int]]) -> Iterator[Witness]:
-        """The transactions one after the other, in each order that agrees with real time."""
-        sent, ended = self._ours.sent, self._ours.ended
-        for order in permutations(sorted(transactions, key=lambda steps: ended[steps[-1]])):
-            if not any(ended[later[-1]] < sent[one[0]] for n, one in enumerate(order) for later in order[n + 1 :]):
-                yield [self._cast(step, self._retries) for steps in order for step in steps]
-
-    def _restarts(self, settled: Sequence[int]) -> Iterator[Witness]:
-        """The steps as they were sent, but each that has waited may be sent only when its wait has ended."""
-        ours = self._ours
-        waiters = [step for step in self._as_sent if ours.waited(step)]
-        for late in product((True, False), repeat=len(waiters)):
-            moved = [step for step, is_late in zip(waiters, late, strict=True) if is_late or step in settled]
-            moments = []
-            for step in self._as_sent:
-                woken = [self._cast(one, settled) for one in moved if ours.ended[one] == ours.sent[step]]
-                own = [self._cast(step, settled)]
-                if step in moved:  # its transaction has taken its snapshot all the same
-                    own = [(None, Step(self._steps[step].session, NOTHING))]
-                moments.append([[*own, *order] for order in permutations(woken)])
-            for chosen in product(*moments):
-                yield [one for moment in chosen for one in moment]
-
     def _may_demand_retry(self, step: int) -> bool:
-        status = self._ours.answers[step].status
-        if self.theirs.answers[step].status == status:
+        ours, error = self._ours, self._ours.answers[step]
+        if self.theirs.answers[step] == error:
             return True
-        if status == DEADLOCK:
-            return Answer(DEADLOCK) in self.theirs.answers
-        return self._scene.level == "serializable"
+        if self._scene.level == "committed":
+            return error == DEADLOCK and self._postgres_deadlocks()
+        if error == DEADLOCK:
+            others = [one for one in self._history.as_sent if one != step]
+            return any(ours.sent[one] <= ours.ended[step] <= ours.ended[one] for one in others)
+        return self._has_met_a_commit(step)
+
+    def _postgres_deadlocks(self) -> bool:
+        """Whether PostgreSQL has as many deadlocks, if need be under the other rules. Its victims may be others."""
+        count = self._ours.answers.count(DEADLOCK)
+        if self.theirs.answers.count(DEADLOCK) >= count:
+            return True
+        played = map(self._play, self._history.restarts(self._refused_keys, keep_snapshots=False))
+        return any(found is not None and found.answers.count(DEADLOCK) >= count for found in played)
+
+    def _has_met_a_commit(self, step: int) -> bool:
+        """Whether a change was committed between a transaction's first statement and a step. Readers mind only DDL."""
+        ours, own = self._ours, self._history.transaction_of(step)
+        statements = [one for one in own if one <= step and self._steps[one].sql not in CONTROL.values()]
+        minded = DDL if all(_only_reads(self._steps[one].sql) for one in statements) else DDL + CHANGES
+        return bool(statements) and any(
+            ours.answers[one].status.startswith(minded) and not ours.answers[one].status.endswith(" 0")
+            for other in self._history.committed
+            if ours.sent[statements[0]] <= ours.ended[other[-1]] <= ours.ended[step]
+            for one in other
+        )
 
 
-def _transactions(steps: Sequence[Step]) -> list[list[int]]:
-    """The numbers of the steps of each transaction."""
-    found: list[list[int]] = []
-    blocks: dict[str, list[int]] = {}
-    for number, (session, sql) in enumerate(steps):
-        if session in blocks:
-            blocks[session].append(number)
-        else:
-            found.append([number])
-        if sql == "BEGIN":
-            blocks[session] = found[-1]
-        elif sql in ("COMMIT", "ROLLBACK"):
-            del blocks[session]
-    return found
+def _only_reads(sql: str) -> bool:
+    return sql.startswith("SELECT") and " FOR " not in sql

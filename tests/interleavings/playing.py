@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -11,6 +12,8 @@ from tests.interleavings.schemas import Schema
 
 KEEPER = "K1"
 """The client that fills the tables, and reads them afterwards."""
+PLAYS_PER_TABLE = 100
+"""Then the tables are made anew, because old versions of the rows make each scan slower."""
 
 
 class Answer(NamedTuple):
@@ -55,8 +58,10 @@ class Stage(ABC):
     """A server with a connection for each session. It is of no more use after a `BrokenError`."""
 
     def __init__(self) -> None:
-        self._filled: set[str] = set()
+        self._plays: Counter[str] = Counter()
         self._levels: dict[str, str] = {}
+        self._entries: dict[tuple[str, ...], str] = {}
+        """What an index must have, by the query that says so and the rows of the tables."""
 
     @abstractmethod
     async def send(self, client: str, sql: str) -> None:
@@ -76,9 +81,9 @@ class Stage(ABC):
 
     async def play(self, schema: Schema, level: str, steps: Sequence[Step], nodes: str = "111") -> Outcome:
         """Play steps that end all their transactions, check the indexes, and put the first rows back."""
-        if schema.name not in self._filled:
+        if not self._plays[schema.name] % PLAYS_PER_TABLE:
             await self.run(KEEPER, schema.creation())
-            self._filled.add(schema.name)
+        self._plays[schema.name] += 1
         clients = [step.session + nodes[ord(step.session) - ord("A")] for step in steps]
         for client in clients:
             if self._levels.get(client) != level:
@@ -87,9 +92,9 @@ class Stage(ABC):
         outcome = await self._interleave(steps, clients)
         for table in schema.tables:
             outcome.tables.append(await self.run(KEEPER, f"SELECT {table.columns} FROM {table.name}"))
-        await self.check_indexes(schema)
+        await self.check_indexes(schema, outcome.tables)
         if any(step.sql.startswith(("CREATE", "ALTER", "DROP")) for step in steps):
-            await self.run(KEEPER, schema.creation())
+            del self._plays[schema.name]
         elif outcome.tables != [table.rows for table in schema.tables]:
             await self.run(KEEPER, schema.refill())
         return outcome
@@ -110,9 +115,11 @@ class Stage(ABC):
             raise BrokenError("a statement never ends", "; ".join(steps[one].sql for one in running.values()))
         return outcome
 
-    async def check_indexes(self, schema: Schema) -> None:
+    async def check_indexes(self, schema: Schema, tables: list[str]) -> None:
         for by_index, by_table in index_queries(schema):
-            found, wanted = await self.run(KEEPER, by_index), await self.run(KEEPER, by_table)
+            if (key := (by_table, *tables)) not in self._entries:
+                self._entries[key] = await self.run(KEEPER, by_table)
+            found, wanted = await self.run(KEEPER, by_index), self._entries[key]
             if found != wanted:
                 raise BrokenError("an index differs from its table", f"{by_index}: {found} instead of {wanted}")
 

@@ -67,7 +67,7 @@ class Recording(Recorded):
 
 
 class _Postgres(Servers):
-    async def check_indexes(self, schema: Schema) -> None:
+    async def check_indexes(self, schema: Schema, tables: list[str]) -> None:
         """PostgreSQL's indexes are trusted."""
 
 

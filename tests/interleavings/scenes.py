@@ -13,7 +13,7 @@ SESSIONS = "ABC"
 LEVELS = {"committed": "read committed", "repeatable": "repeatable read", "serializable": "serializable"}
 CONTROL = {"begin": "BEGIN", "commit": "COMMIT", "rollback": "ROLLBACK", "save": "SAVEPOINT s", "undo": "ROLLBACK TO s"}
 ONE_NODE = "one"
-NODES = (ONE_NODE,) * 5 + ("112", "123", "211", "221", "232")
+NODES = (ONE_NODE,) * 8 + ("112", "123", "211", "221", "232")
 """A single node, or the node of each session in a cluster of three, whose first node leads."""
 SHAPES = (
     "A:begin A:{0} B:{1} A:{2} A:commit",

@@ -241,7 +241,7 @@ EXCLUSION = Schema(
 
 PARTITIONS = Schema(
     "partitions",
-    "CREATE TABLE event (id int PRIMARY KEY, n int) PARTITION BY RANGE (id); "
+    "DROP TABLE IF EXISTS late; CREATE TABLE event (id int PRIMARY KEY, n int) PARTITION BY RANGE (id); "
     "CREATE TABLE early PARTITION OF event FOR VALUES FROM (0) TO (10); "
     "CREATE TABLE late PARTITION OF event FOR VALUES FROM (10) TO (20); "
     "CREATE TABLE note (id int PRIMARY KEY, ref int REFERENCES event ON UPDATE CASCADE)",
@@ -259,6 +259,7 @@ PARTITIONS = Schema(
         "for_share": "SELECT n FROM event WHERE id = 1 FOR SHARE",
         "child": "INSERT INTO note VALUES (1, 1)",
         "read": "SELECT id, n FROM event",
+        "detach": "ALTER TABLE event DETACH PARTITION late",
     },
     ("add_all move move_back delete upsert child",),
 )
