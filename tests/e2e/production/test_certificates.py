@@ -53,7 +53,8 @@ def test_a_closed_node_is_operated_renewed_and_reconfigured(fresh: ServerProcess
     assert command("cluster", "verify", *remote).returncode == 2
     for words in (["sql", "-c", "CREATE USER ann"], ["cluster", "verify"], ["backup", "create", tmp_path / "backup"]):
         command(*words, *remote, settings=PASSWORD).check_returncode()
-    command("cluster", "verify", "--config", file).check_returncode()
+    command("cluster", "verify", "--constraints", *remote, settings=PASSWORD).check_returncode()
+    command("cluster", "verify", "--constraints", "--config", file).check_returncode()
     command("cluster", "--config", file, "status", "--check").check_returncode()
 
     def expiry() -> float:
