@@ -8,18 +8,23 @@ Source: PostgreSQL 15, table 13.2 of the manual; src/backend/utils/adt/ri_trigge
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.bind.partition_maps import Kept, partitions_in_order
+from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
 from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.replication.publishing import lineage
 from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.plan.lost_keys import may_lose_keys
+
+_ONLY_CHECK: Final = ("a", "r")
+"""NO ACTION and RESTRICT."""
 
 
 class TableUse(NamedTuple):
@@ -45,8 +50,7 @@ def tables_used(
             uses += [(table, TableLockMode.ROW_SHARE) for _, table in part.keys]
         elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
             kept = changed.get(part.table.id)
-            related = _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
-            uses += [(table, TableLockMode.ROW_EXCLUSIVE) for table in related]
+            uses += _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
     for need in needs:  # only the rights still name a view or a partitioned table whose parts have taken its place
         named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
         if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
@@ -56,8 +60,7 @@ def tables_used(
 
 def used_by_partition(partition: Table, catalog: CatalogSnapshot, *, updates: bool) -> tuple[TableUse, ...]:
     """What an INSERT has to lock for one more partition. `updates` says that it has ON CONFLICT DO UPDATE."""
-    related = _related(partition, catalog, {}, loses_keys=updates)
-    return strongest([(table, TableLockMode.ROW_EXCLUSIVE) for table in related])
+    return strongest(_related(partition, catalog, {}, loses_keys=updates))
 
 
 def strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[TableUse, ...]:
@@ -82,30 +85,51 @@ def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
     )
 
 
-def _related(table: Table, catalog: CatalogSnapshot, kept: Kept | None, *, loses_keys: bool) -> list[Table]:
-    """The table, its partitions, those that reference it however far away, and those that any of these references.
+def _related(
+    table: Table, catalog: CatalogSnapshot, kept: Kept | None, *, loses_keys: bool
+) -> list[tuple[Table | View, TableLockMode]]:
+    """The tables that a change may write, and in ROW SHARE mode those that only the checks of foreign keys read.
 
     Where the descendants of a table are changed with it, it is a `whole_table`.
     The statement itself reaches only the `kept` partitions. The action of a foreign key may reach any.
     Only a statement that `loses_keys` has such actions.
     """
     waiting = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
-    seen: dict[int, Table] = {}
+    written: dict[int, Table] = {}
     while waiting:
         changed = waiting.pop()
-        seen[changed.id] = changed
+        written[changed.id] = changed
         waiting += partitions_in_order(catalog, changed, kept) if changed.partitioning else ()
-    reached = [oid for one in seen.values() for oid in one.referenced_by] if loses_keys else []
-    followed = set(seen) if kept is None else set()
-    while reached:
-        other = catalog.table_by_id(reached.pop())
-        if other is not None and other.id not in followed:
-            followed.add(other.id)
-            seen.setdefault(other.id, other)
-            reached += [*other.referenced_by, *other.partitions]
-    for current in list(seen.values()):
-        for key in current.foreign_keys:
-            target = catalog.table_by_id(key.target)
-            if target is not None:
-                seen.setdefault(target.id, target)
-    return list(seen.values())
+    checked: list[Table | None] = []
+    for source, is_written in _referring(list(written.values()), catalog) if loses_keys else []:
+        if is_written:
+            written.setdefault(source.id, source)
+        else:
+            checked.append(source)
+    checked += [catalog.table_by_id(key.target) for one in written.values() for key in one.foreign_keys]
+    uses: list[tuple[Table | View, TableLockMode]] = [(one, TableLockMode.ROW_EXCLUSIVE) for one in written.values()]
+    uses += [(other, TableLockMode.ROW_SHARE) for other in checked if other is not None]
+    return uses
+
+
+def _referring(changed: Sequence[Table], catalog: CatalogSnapshot) -> list[tuple[Table, bool]]:
+    """The tables that may refer to lost keys, however far away, each with whether an action writes to it.
+
+    A foreign key to a partitioned table refers to the rows of its partitions too.
+    """
+    found: list[tuple[Table, bool]] = []
+    waiting = list(changed)
+    followed: set[int] = set()
+    while waiting:
+        for target in lineage(catalog, waiting.pop()):
+            if target.id in followed:
+                break
+            followed.add(target.id)
+            for source in filter(None, map(catalog.table_by_id, target.referenced_by)):
+                keys = [key for key in source.foreign_keys if key.target == target.id]
+                is_written = any(key.on_delete not in _ONLY_CHECK or key.on_update not in _ONLY_CHECK for key in keys)
+                parts = list(with_partitions(catalog, source))
+                found += [(part, is_written) for part in parts]
+                if is_written:
+                    waiting += parts
+    return found

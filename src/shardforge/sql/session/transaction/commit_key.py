@@ -68,21 +68,21 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
 def record(session: SessionState, transaction: Transaction) -> None:
     """Let the key be committed with the transaction; one that has written nothing needs no record."""
     if session.settings.commit_key and transaction.has_written:
-        remember(transaction, _place(session), KeyRecord(_tables_written(session)))
+        # A node of 0.5.0, at which the client may try again, takes the tables that foreign keys check for written.
+        remember(transaction, _place(session), KeyRecord(_tables_locked(session, TableLockMode.ROW_SHARE)))
 
 
 def _place(session: SessionState) -> bytes:
     return commit_key_record(session.database, session.user, session.settings.commit_key)
 
 
-def _tables_written(session: SessionState) -> tuple[int, ...]:
-    """The tables whose locks say that the transaction writes to them."""
+def _tables_locked(session: SessionState, least: TableLockMode) -> tuple[int, ...]:
     held = session.lock_owner.held
-    return tuple(sorted(t for t, modes in held.items() if modes >= 1 << TableLockMode.ROW_EXCLUSIVE))
+    return tuple(sorted(t for t, modes in held.items() if modes >= 1 << least))
 
 
 def _check_same(session: SessionState, key: str, found: Committed) -> None:
-    if set(_tables_written(session)) <= set(found.record.tables):
+    if set(_tables_locked(session, TableLockMode.ROW_EXCLUSIVE)) <= set(found.record.tables):
         return
     raise QueryError(
         f'{COMMIT_KEY} "{key}" belongs to another transaction',
