@@ -209,6 +209,14 @@ class TableLocks:
             self.exclusive += 1
         return True
 
+    def would_wait(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
+        """Whether `try_acquire` would fail."""
+        number: int = mode
+        state = self._tables.get(table)
+        if state is None or not (state.granted | state.wanted) & _CONFLICT_BITS[number]:
+            return False
+        return not owner.held.get(table, 0) & (1 << number | _ALL) and self.is_blocked(owner, table, mode)
+
     def grant(self, owner: LockOwner, table: int, mode: TableLockMode) -> None:
         """Let the owner hold a lock, whoever else does."""
         state = self._tables.setdefault(table, LockQueue(_CONFLICT_BITS))

@@ -22,7 +22,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.reading import as_of
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import older_snapshot, read_only
-from shardforge.sql.session.transaction.table_locks import locked
+from shardforge.sql.session.transaction.table_locks import locked, try_lock_tables
 from shardforge.txn.coordinator import Isolation, Transaction, WaitPolicy
 
 ALLOCATIONS_MAX: Final = 4
@@ -39,10 +39,8 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
         return None
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
         return None  # its tables may have to be seen as they were then (`older_snapshot`)
-    if locks_tables:
-        for table, mode, _ in prepared.locks:
-            if not catalog.locks.try_acquire(session.lock_owner, table, mode):
-                return None
+    if locks_tables and not try_lock_tables(session, prepared.locks):
+        return None
     names = session.names()
     if not session.holds(prepared.dependencies, names):
         return None

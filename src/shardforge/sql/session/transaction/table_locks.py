@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.parse import Statement
@@ -11,13 +11,49 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState
 
+RELEASES_MAX: Final = 8
+"""A statement that has given back eight awaited locks keeps the next ones, so that it does not starve."""
+
+
+def _first_blocked(session: SessionState, uses: Sequence[TableUse]) -> TableUse | None:
+    """The first of several locks that would have to be awaited."""
+    if len(uses) > 1:
+        locks, owner = session.instance.catalog.locks, session.lock_owner
+        for use in uses:
+            if locks.would_wait(owner, use.table, use.mode):
+                return use
+    return None
+
+
+def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
+    """Lock all that the statement uses, or nothing if that would take waiting."""
+    if _first_blocked(session, uses) is not None:
+        return False
+    locks, owner = session.instance.catalog.locks, session.lock_owner
+    for table, mode, _ in uses:  # noqa: SIM110 - a generator costs too much on this path
+        if not locks.try_acquire(owner, table, mode):
+            return False
+    return True
+
 
 async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
-    """Lock what the statement uses. A DDL may have come first."""
-    locks, owner = session.instance.catalog.locks, session.lock_owner
+    """Lock what the statement uses. A DDL may have come first.
+
+    It holds none of these locks while it waits for another, because DDL takes its tables in any order.
+    """
+    locks, owner, timeout_ms = session.instance.catalog.locks, session.lock_owner, session.settings.lock_timeout_ms
+    blocked, releases = _first_blocked(session, uses), 0
+    while blocked is not None and releases < RELEASES_MAX:
+        table, mode, name = blocked
+        before = owner.held.get(table, 0)
+        await locks.acquire(owner, table, mode, timeout_ms=timeout_ms, name=name)
+        blocked = _first_blocked(session, uses)
+        if blocked is not None:
+            locks.release(owner, table, before)
+            releases += 1
     for table, mode, name in uses:
         if not locks.try_acquire(owner, table, mode):
-            await locks.acquire(owner, table, mode, timeout_ms=session.settings.lock_timeout_ms, name=name)
+            await locks.acquire(owner, table, mode, timeout_ms=timeout_ms, name=name)
 
 
 async def prepare_locked(
