@@ -323,7 +323,7 @@ MUTANTS = {
     ),
     "foreign keys are checked beside ATTACH": (
         a_key_is_checked_while_its_row_moves,
-        (partition_changes._lock_related, "sorted(related)", "()"),
+        (partition_changes._lock_related, "_top_down(ddl, related)", "()"),
     ),
     "row locks overlook the mark": (
         a_row_is_locked_before_the_announcement,

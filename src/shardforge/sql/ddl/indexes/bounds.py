@@ -45,7 +45,7 @@ async def renew_bounds(ddl: Ddl, known: Table) -> None:
         if clash := overlapping(partitioning, bound, bounds[:place]):
             raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
     await ddl.put(table, *(replace(one, version=one.version + 1) for one in partitions))
-    await check_rows(ddl, table, f'a row of "{table.name}" belongs in another partition by the new library ICU')
+    await check_rows(ddl, table, 'a row of "{}" belongs in another partition by the new library ICU')
 
 
 def _renewed(column: PartitionColumn) -> PartitionColumn:

@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATExecAttachPartition, 
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -126,7 +127,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     await _lock_related(ddl, table)
     await join(ddl, table, not_null.as_partition(table, partition), bound, empty=False)
     now = ddl.existing_table(table.id)
-    message = f'partition constraint of relation "{partition.name}" is violated by some row'
+    message = 'partition constraint of relation "{}" is violated by some row'
     await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message)
     return now
 
@@ -135,9 +136,19 @@ async def _lock_related(ddl: Ddl, table: Table) -> None:
     """Keep writers away from the other ends of the table's foreign keys: their checks would miss the new partition."""
     above = [found for oid in lineage(ddl, table) if (found := ddl.catalog.table_by_id(oid)) is not None]
     related = {oid for one in above for oid in (*one.referenced_by, *[key.target for key in one.foreign_keys])}
-    for oid in sorted(related):
-        if (other := ddl.catalog.table_by_id(oid)) is not None:
-            await ddl.lock(other, TableLockMode.SHARE_ROW_EXCLUSIVE)
+    for other in _top_down(ddl, related):
+        await ddl.lock(other, TableLockMode.SHARE_ROW_EXCLUSIVE)
+
+
+def _top_down(ddl: Ddl, oids: Iterable[int]) -> Iterator[Table]:
+    """Yield each table before its partitions, as a writer that holds the table may want any of them next.
+
+    Tables that are dropped while the caller waits are left out.
+    """
+    tables = filter(None, map(ddl.catalog.table_by_id, oids))
+    for _, oid in sorted([(len(lineage(ddl, table)), table.id) for table in tables]):
+        if (found := ddl.catalog.table_by_id(oid)) is not None:
+            yield found
 
 
 def _require_partitioned(table: Table) -> None:
@@ -201,10 +212,10 @@ async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
     """23503 when a row refers to one of a partition that its table has lost."""
     for oid in lineage(ddl, table):
         whole = ddl.existing_table(oid)  # of the table's own lineage
-        for source in filter(None, map(ddl.catalog.table_by_id, whole.referenced_by)):
+        for known in _top_down(ddl, whole.referenced_by):
+            source = await ddl.lock(known, TableLockMode.SHARE)
             for key in source.foreign_keys if source.partitioning is None else ():
                 if key.target == whole.id and key.enforced:
-                    await ddl.lock(source, TableLockMode.SHARE)
                     try:
                         await verify_foreign_key(ddl, source, key, whole)
                     except QueryError as error:

@@ -240,7 +240,7 @@ def _shown(value: Any, type_oid: int) -> str:
 
 
 async def check_rows(ddl: Ddl, table: Table, message: str) -> None:
-    """23514 with the message when a row of a partition belongs in another one."""
+    """23514 when a row of a partition belongs in another one. The message gets the name of the row's table."""
     for partition in partitions_of(ddl.catalog, table):
         await check_rows(ddl, partition, message)
     if table.partitioning is not None:
@@ -248,13 +248,13 @@ async def check_rows(ddl: Ddl, table: Table, message: str) -> None:
     layout = {ColumnId(attnum): offset for attnum, offset in stored_positions(table).items()}
     within = ChangePlanner(ddl.catalog).of_table(table).within
     levels = [(member, [compile_expression(value, layout) for value in member.key]) for member in within]
-    context = ddl.ctx.execution
+    context, schema = ddl.ctx.execution, schema_of(ddl, table).name
 
     async def test(rows: Sequence[Row]) -> None:
         for row in rows:
             for member, key in levels:
                 if member.map.find([value(row, context) for value in key]) != member.name:
-                    raise QueryError(message, "23514", schema=schema_of(ddl, table).name, table=table.name)
+                    raise QueryError(message.format(table.name), "23514", schema=schema, table=table.name)
 
     await verify_rows(ddl, table, Belongs([_level(ddl, member.name, member.key) for member in within]), test)
 
@@ -302,7 +302,7 @@ async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound,
     siblings = partitions_of(ddl.catalog, ddl.existing_table(parent.id))
     default = next((part for part in siblings if part.bound and part.bound.default), None)
     if default is not None and not bound.default:
-        message = f'updated partition constraint for default partition "{default.name}" would be violated by some row'
+        message = 'updated partition constraint for default partition "{}" would be violated by some row'
         await check_rows(ddl, ddl.existing_table(default.id), message)
 
 
