@@ -95,6 +95,8 @@ class CatalogStore:
         """Set when a committed DDL left something for `purge`, or one under way may leave it."""
         self.redefined: dict[int, int] = {}
         """A timestamp for each table from which it is as it is now."""
+        self.detached: dict[int, tuple[int, int]] = {}
+        """For each former partition, the table that it has left, and the timestamp of that."""
         self.changed = Timestamp(0)
         """A timestamp from which on the catalog is as it is now."""
         self.unseen: dict[int, Timestamp] = {}
@@ -393,6 +395,10 @@ class CatalogStore:
     def _note_redefined(self, known: Table | None, table: Table, timestamp: int) -> None:
         if known is None or known.stored() != table.stored() or _family(known) != _family(table):
             self.redefined[table.id] = timestamp
+        if table.bound is not None:
+            self.detached.pop(table.id, None)
+        elif known is not None and known.bound is not None:
+            self.detached[table.id] = known.bound.parent, timestamp
 
     def note_unseen(self, oids: Iterable[int]) -> None:
         """This process has just committed entries of indexes, or rows of storages: older snapshots do not see them.

@@ -16,21 +16,40 @@ from msgspec.structs import replace
 
 from shardforge.errors import serialization_failure, unsupported
 from shardforge.ids import Timestamp
+from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.replication.publishing import lineage
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState
+from shardforge.txn.coordinator import Isolation
 
 
 def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> Prepared:
     """The statement without indexes that are newer than the snapshot; 40001 when rows of a table are."""
+    _check_detached(session, prepared.locks, snapshot)
     without = without_newer_indexes(session, prepared.locks, snapshot)
     if without is None:
         return prepared
     again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
     return session.runner.with_partitions(again, prepared.chosen_for, without)
+
+
+def _check_detached(session: SessionState, uses: Sequence[TableUse], snapshot: Timestamp) -> None:
+    """Raise 40001 if a table has lost a partition that the transaction has used, by DETACH CONCURRENTLY."""
+    if session.transaction().isolation is Isolation.READ_COMMITTED:
+        return
+    catalog, held = session.catalog, session.lock_owner.held
+    for oid, (parent, timestamp) in list(session.instance.catalog.detached.items()):
+        former = catalog.table_by_id(oid) if timestamp > snapshot else None
+        if former is None or not any(part.id in held for part in with_partitions(catalog, former)):
+            continue
+        above = {table.id for table in lineage(catalog, catalog.table_by_id(parent))}
+        if any(use.table in above for use in uses):
+            detail = f'Partition "{former.name}" was detached after the transaction\'s snapshot.'
+            raise serialization_failure(detail, cause="DDL")
 
 
 def without_newer_indexes(
