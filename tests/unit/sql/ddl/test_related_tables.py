@@ -140,3 +140,15 @@ async def test_a_row_in_the_way_of_a_new_partition_is_reported_with_the_table_th
         await each_of(session, "CREATE TABLE leaf PARTITION OF rest DEFAULT", "INSERT INTO sale VALUES (1, 3)")
         with pytest.raises(DatabaseError, match='default partition "leaf" would be violated'):
             await run(session, "ALTER TABLE sale ATTACH PARTITION next_sale FOR VALUES IN (3)")
+
+
+@pytest.mark.parametrize("around", [("BEGIN", "COMMIT"), ("SELECT", "SELECT")], ids=["in a block", "alone"])
+async def test_a_referenced_row_stays_locked_when_its_partition_is_rewritten(around):
+    async with sessions() as (writer, changing):
+        await each_of(writer, "BEGIN", "INSERT INTO clerk VALUES (8, 11)")
+        rewrite = "ALTER TABLE south SET (shard_key = 'id')"
+        task = asyncio.create_task(each_of(changing, around[0], rewrite, around[1], "DELETE FROM south"))
+        await until_behind(changing, writer, task)
+        await run(writer, "COMMIT")
+        await task
+        assert await run(writer, "SELECT id FROM clerk") == [(7,)]

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import Evaluate
 from shardforge.sql.ddl.backfill.catchup import catch_up
 from shardforge.sql.ddl.backfill.conversion import Conversion, copied_columns, copy
@@ -57,6 +58,7 @@ async def rewrite(
     else:
         writer = BulkWriter(ddl, marker, inside=ddl.writes_inside(old))
         await copy(ddl, conversion, writer)
+        await _exclude_key_checks(ddl, old)
     await writer.finish()
     if conversion.numbered < 0 and ROWID_COLUMN in conversion.rows.position:
         await ddl.store.row_numbers.continue_rowids(new.storage_id, old.storage_id or old.id)
@@ -75,6 +77,18 @@ async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Ev
     return await rewrite(ddl, old, new, columns, values.keys() & dict(old.layouts[-1]).keys())
 
 
+async def _exclude_key_checks(ddl: Ddl, table: Table) -> None:
+    """Wait for the foreign keys that hold rows of a partition, because row locks do not follow into a new storage.
+
+    Their checks lock the table that they refer to, and not its partitions.
+    """
+    if table.bound is not None:
+        above = ddl.existing_table(table.bound.parent)
+        await _exclude_key_checks(ddl, above)
+        if above.referenced_by:
+            await ddl.acquire(ddl.change(above), TableLockMode.EXCLUSIVE, above.name)
+
+
 async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWriter) -> None:
     """As `copy`, and the table is locked exclusively from a moment in it on."""
     coordinator = ddl.store.coordinator
@@ -90,6 +104,7 @@ async def _copy_beside_writers(ddl: Ddl, conversion: Conversion, writer: BulkWri
         for _ in range(ROUNDS_MAX):
             if await catch_up(ddl, feed, conversion, writer) <= LAST_ROUND_CHANGES:
                 break
+        await _exclude_key_checks(ddl, conversion.old)
         await ddl.lock_exclusively(conversion.old)
         await catch_up(ddl, feed, conversion, writer)
     finally:
