@@ -19,6 +19,7 @@ from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
+from shardforge.shard.locks.claims import is_claim
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
@@ -147,7 +148,8 @@ class ShardLeaders:
         """The key at which a shard's requests halve; empty if there is none."""
         leader = self._leader(shard)
         span = leader.descriptor.span
-        return halving([key for key in leader.load.sample() if key in span], span.start, span.end) or b""
+        sample = [key for key in leader.load.sample() if key in span and not is_claim(key)]  # no cut inside a key
+        return halving(sample, span.start, span.end) or b""
 
     async def _survey(self, shard: ShardId) -> Balance:
         """Where the bytes of a shard are, by the sizes of its files, once its loads have become versions."""

@@ -33,6 +33,7 @@ from shardforge.shard.calls.messages import (
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.client.router import Router
 from shardforge.shard.leader.local import LOCKS_A_TURN
+from shardforge.shard.locks.claims import ClaimIndex
 from shardforge.shard.locks.key_spans import KeySpans, SpanLock
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.state.descriptor import Span
@@ -86,6 +87,8 @@ class RowLocks:
         self.held: KeyTable[HeldLock] = KeyTable()
         self.spans: dict[SpanKind, KeySpans] | None = None
         """They hold the rows that `held` has forgotten (`escalation`)."""
+        self.claims: ClaimIndex | None = None
+        """The claims among `held`. It is None until the transaction needs a guard (`claims`)."""
         self.unescalated = 0
         """The number of locks that stayed in `held` at the last escalation."""
         self.shards: dict[Shard, Timestamp] = {}
@@ -411,6 +414,8 @@ class RowLocks:
             self._ahead.pop(key, None)
         if self.referenced:
             self.referenced.discard(key)
+        if self.claims is not None and held is None:
+            self.claims.discard(key)
         kept = None if held is None else held.strength
         if shard.local is not None and not self._returned and shard.local.try_unlock(self._txn, key, kept):
             return

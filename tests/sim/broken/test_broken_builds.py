@@ -9,19 +9,16 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.cluster.key import ClusterKey
-from shardforge.errors import QueryError
 from shardforge.node.keyring import Keyring
 from shardforge.shard.leader import endings, reads, validation, watches
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.locks.locks import LockTable
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.log.log import MemoryLog
-from shardforge.sim.workloads.queue import TAKEN_TWICE
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.catalog.stale import StaleCatalog
-from shardforge.sql.execute.constraints import deferrable_keys
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.constraints.guarded import GuardedIndex
 from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.fastpath import short_query
 from shardforge.sql.replication.decoder import Decoder
@@ -42,13 +39,6 @@ async def _nothing(*_: object) -> None:
 
 async def _claim_and_forget(transaction: Transaction, key: bytes) -> None:
     await transaction.claim(key)
-
-
-async def _count_only(key: deferrable_keys._Key, due: dict[bytes, Row], run: Run) -> None:
-    """Count the rows of a key, and lock nothing."""
-    for row in due.values():
-        if await key._count(row, run) > 1:
-            raise QueryError("two rows have the key", TAKEN_TWICE)
 
 
 async def _given_to_nobody_first(keyring: Keyring, key: ClusterKey, *others: Any) -> None:
@@ -93,9 +83,17 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
         {"workload": "seats", "by": "guests"},
         patch.object(validation, "_span_changed", _nothing),
     ),
-    "deferrable keys that are counted without a lock": (
+    "deferrable keys that ignore the claims of others": (
         {"workload": "queue", "faults": ("slow-disk",), "by": "was taken"},
-        patch.object(deferrable_keys._Key, "check", _count_only),
+        patch.object(GuardedIndex, "_first_claimed", lambda *_: None),
+    ),
+    "exclusions that ignore the claims of others": (
+        {"workload": "bookings", "by": "overlap"},
+        patch.object(GuardedIndex, "_first_claimed", lambda *_: None),
+    ),
+    "exclusions that are checked in the transaction's snapshot": (
+        {"workload": "bookings", "by": "overlap"},
+        mutated(GuardedIndex._first_obstacle, "with PresentView(transaction)", "if True"),
     ),
     "parents that their children do not lock": (
         {"workload": "families", "by": "no parent"},

@@ -38,6 +38,7 @@ from shardforge.shard.leader.lone_changes import LoneChanges
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.leader.span_locks import HeldSpans, spans_in_way
+from shardforge.shard.locks.claims import ClaimIndex
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.locks import LockStrength, LockTable
 from shardforge.shard.locks.pending import PendingCommit, Phase
@@ -83,6 +84,7 @@ class Holder:
         """The last of its numbered calls."""
         self.locks: KeyTable[int] = KeyTable()
         """The rows that it holds or waits for, each with the version that a write would replace."""
+        self.claims: ClaimIndex | None = None
         self.allocated: tuple[int, NextLocked] | None = None
         """The step and the answer of its last `LockNext`, which may come again."""
         self.named: tuple[int, dict[bytes, LockStrength | None]] | None = None
@@ -111,6 +113,12 @@ class Holder:
         """The answer to its COMMIT, and so to every copy of that call."""
         self.ticks = 0
         """For how many ticks of `Orphans` the holder has existed."""
+
+    def note_claim(self, key: bytes) -> None:
+        """Note that one of its locks is a claim, which the other holders of its guard get to see."""
+        if self.claims is None:
+            self.claims = ClaimIndex()
+        self.claims.add(key)
 
 
 class Leader(Tenure):
@@ -377,6 +385,8 @@ class Leader(Tenure):
         """Weaken a lock, or release it."""
         if kept is None:
             holder.locks.pop(key)
+            if holder.claims is not None:
+                holder.claims.discard(key)
             self.locks.release(key, holder.txn)
         else:
             self.locks.downgrade(key, holder.txn, kept)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
+from shardforge.shard.calls.claim_messages import ClaimsLocked, LockClaims
 from shardforge.shard.calls.lock_messages import (
     PLAIN,
     GrantedEach,
@@ -161,6 +162,30 @@ def lock_next(leader: Leader, call: LockNext) -> NextLocked:
         granted = Granted(leader.lock_epoch, _Offers(leader, holder).take_all(keys, PLAIN[LockStrength.UPDATE]))
         holder.allocated = call.step, NextLocked(None if allocated is None else allocated[0], keys, granted)
     return holder.allocated[1]
+
+
+def lock_claims(leader: Leader, call: LockClaims) -> ClaimsLocked:
+    """Lock claims and list those of the others in one step, so that only the later of two writers sees the other."""
+    holder = _at_step(leader, call.txn, call.step)
+    return ClaimsLocked(leader.lock_epoch, [_claim_under(leader, holder, guard, keys) for guard, keys in call.guards])
+
+
+def _claim_under(leader: Leader, holder: Holder, guard: bytes, keys: Sequence[bytes]) -> list[bytes] | None:
+    newest = leader.try_newest(guard)  # a pending commit stands for an exclusive lock that may be lost
+    if newest is None or leader.descriptor.span.end.startswith(guard):
+        return None
+    if not leader.take(holder, guard, LockStrength.KEY_SHARE, newest[0]):
+        return None
+    for key in keys:
+        leader.locks.impose(key, holder.txn, LockStrength.UPDATE)
+        holder.locks[key] = 0
+        holder.note_claim(key)
+    rivals: list[bytes] = []
+    for txn in dict.fromkeys([hold[0] for hold in leader.locks.holders(guard)] + list(leader.spans)):
+        other = leader.holders.get(txn)
+        if other is not None and other is not holder and other.claims is not None:
+            rivals += other.claims.under(guard)
+    return rivals
 
 
 def lock_row(leader: Leader, call: LockRow) -> Granted | Coroutine[Any, Any, Granted]:

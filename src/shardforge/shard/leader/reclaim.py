@@ -27,6 +27,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.recovery import recover_pending, recover_receipts
 from shardforge.shard.leader.span_locks import hold_spans
+from shardforge.shard.locks.claims import is_claim
 from shardforge.shard.locks.key_spans import SpanLock
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.oracle.authority import Authority
@@ -156,6 +157,8 @@ async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
         # Two may claim one row: a transaction that has committed, and does not know it yet, and its successor.
         leader.locks.impose(key, claim.txn, strength)
         holder.locks[key] = version
+        if is_claim(key):
+            holder.note_claim(key)
     hold_spans(leader, holder, claim.spans)
     commit = leader.pending.commits.get(claim.txn)
     if claim.streaming and commit is not None:

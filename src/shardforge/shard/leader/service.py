@@ -11,6 +11,7 @@ from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls import lock_messages, messages
 from shardforge.shard.calls.backup_messages import ReadChangedPortion
+from shardforge.shard.calls.claim_messages import LockClaims
 from shardforge.shard.calls.copy_messages import AskReadIndex
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.calls.size_messages import AskTally
@@ -106,6 +107,7 @@ class Leaders:
             messages.LockRow.answered_by(locking.lock_row),
             lock_messages.LockEach.answered_by(locking.lock_each),
             lock_messages.LockRun.answered_by(locking.lock_run),
+            LockClaims.answered_by(locking.lock_claims),
             messages.LockNext.answered_by(locking.lock_next),
             messages.LockSpans.answered_by(locking.lock_spans),
             messages.Unlock.answered_by(locking.unlock),

@@ -12,6 +12,7 @@ from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
 from shardforge.shard.calls import messages as m
 from shardforge.shard.calls.backup_messages import ReadChangedPortion
+from shardforge.shard.calls.claim_messages import ClaimsLocked, LockClaims
 from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, ReadIndex, SnapshotTime
 from shardforge.shard.calls.lock_messages import GrantedEach, LockEach, LockRun, RunLocked, Withdraw
 from shardforge.shard.calls.size_messages import AskTally, Tallied
@@ -27,7 +28,7 @@ METHOD: Final = "shard"
 AnyCall: TypeAlias = (
     m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
     | m.LandmarksIn | m.PairsIn | m.ReadPortion | ReadChangedPortion | m.Measure | m.Close | m.Describe
-    | m.LockRow | LockEach | LockRun | m.LockNext | m.LockSpans | m.Unlock | Withdraw
+    | m.LockRow | LockEach | LockRun | LockClaims | m.LockNext | m.LockSpans | m.Unlock | Withdraw
     | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
     | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
     | m.Stream | m.UndoPrewrite | m.Order | Pull | AskReadIndex | AskSnapshot | AskTally
@@ -37,7 +38,7 @@ AnyAnswer: TypeAlias = (
     m.Done | m.Moved | m.Working
     | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
     | m.Portion | m.Measured | m.ClosedAt | m.Description
-    | m.Granted | GrantedEach | RunLocked | m.NextLocked | m.Prewritten | m.Decided | m.PendingTxns
+    | m.Granted | GrantedEach | RunLocked | ClaimsLocked | m.NextLocked | m.Prewritten | m.Decided | m.PendingTxns
     | m.ChangeMade | m.ChangeDeclined | m.QueryRows
     | Pulled | m.News | ReadIndex | SnapshotTime | Tallied
 )  # fmt: skip

@@ -21,6 +21,7 @@ from shardforge.sim.checkers import (
 )
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.workloads.backups import BackedUp
+from shardforge.sim.workloads.bookings import Bookings
 from shardforge.sim.workloads.deadlocks import Deadlocks
 from shardforge.sim.workloads.definitions import Definitions
 from shardforge.sim.workloads.families import Families
@@ -467,6 +468,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "subscriber": Subscriber,
     "moments": Moments,
     "definitions": Definitions,
+    "bookings": Bookings,
 }
 """The workloads that suit a cluster of any version and kind."""
 ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {**WORKLOADS, "standby": Standby, "scheduled": Scheduled}

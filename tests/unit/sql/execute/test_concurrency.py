@@ -305,7 +305,7 @@ async def test_a_deferred_key_is_counted_with_what_others_have_committed(a: Sess
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await run(b, "commit")
-    assert caught.value.sqlstate in ("23505", "40001")
+    assert caught.value.sqlstate == "23505"
     assert await run(a, "select id from queue") == [(1,)]
 
 
@@ -341,7 +341,7 @@ async def test_of_two_bookings_that_overlap_one_is_refused(a: Session, b: Sessio
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
-    assert caught.value.sqlstate == ("23P01" if level == "read committed" else "40001")
+    assert caught.value.sqlstate == ("40001" if level == "serializable" else "23P01")
     await run(b, "rollback")
     assert await run(b, "select room from booking") == [(1,)]
 

@@ -2,34 +2,38 @@
 exclusion constraints (`exclusions`).
 
 Two rows may have the same deferrable key until then. The entries of such a key are those of an index that is not
-unique. Each key that a row got or lost has a guard: a stored key under the constraint's oid, without a value that
-matters. Whoever changes the rows of a key locks and writes its guard. So of two transactions one waits for the other,
-and a lost lock is noticed at the commit (rule R4).
+unique. `guarded` checks a new row beside other transactions, and this module decides when.
+As in PostgreSQL, a row whose check is put off is first checked *early*, without waiting and without an error. If it
+passes, its claim makes later writers wait, and it waits for none of them.
 Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Sequence
+from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from shardforge.scheduler.chunks import Pile
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
 from shardforge.sql.execute.constraints.basic import unique_violation
+from shardforge.sql.execute.constraints.early_checks import NO_TICKET
 from shardforge.sql.execute.constraints.exclusions import Exclusion
+from shardforge.sql.execute.constraints.guarded import Conflict, GuardedIndex, NewRow, Values
 from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.table_changes import TableChange
-from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
 
 CHECKED_MAX: Final = 16_000
 """This many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
+
+_Due: TypeAlias = tuple[bytes, Row, int]
+"""A row that waits for its check, between its entry and its ticket of `EarlyChecks`."""
 
 
 class Timing(NamedTuple):
@@ -57,81 +61,87 @@ class DeferrableKeys:
             key.expect(changes, run, alone=alone)
 
 
-class Rule(Protocol):
-    """The rows that a constraint checks, and the check itself."""
-
-    def due(self, change: Changed, run: Run) -> dict[bytes, Row]:
-        """The rows to check because of a change, each under a key of its own."""
-        ...
-
-    async def check(self, due: Mapping[bytes, Row], run: Run) -> None:
-        """Raise what is wrong."""
-        ...
-
-
 class _Constraint:
     """A constraint with its time."""
 
-    def __init__(self, change: TableChange, index: IndexWriter, rule: Rule) -> None:
-        own = index.index
-        self._rule = rule
-        timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
-        self._task = Task(change.table.id, timing, partial(_check, rule))
+    def __init__(self, change: TableChange, entries: IndexWriter, index: GuardedIndex) -> None:
+        own = entries.index
+        self._index = index
+        self._timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
+        self._task = Task(change.table.id, self._timing, partial(_check, index))
+        self._early_task = Task(change.table.id, None, partial(_check_early, index))
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Look at the rows when the statement, or the transaction, ends."""
-        due = run.spools.of(item for change in each(changes) for item in self._rule.due(change, run).items())
+        deferral = run.exec.deferral
+        alone = alone and self._timing.deferrable  # only those are checked among the triggers in PostgreSQL
+        early = deferral.early_checks() if alone or deferral.deferred(self._timing) else None
+        due = run.spools.of(
+            (entry, new, NO_TICKET if early is None else early.ticket(entry))
+            for _, old, new in each(changes)
+            if (entry := self._index.entry_to_check(old, new, run)) is not None
+        )
+        if due and due[len(due) - 1][2] != NO_TICKET:
+            run.queue(self._early_task, due, alone=False)
         run.queue(self._task, due, alone=alone)
 
 
-async def _check(rule: Rule, due: Sequence[tuple[bytes, Row]], run: Run) -> None:
-    for group in run.spools.groups(due, CHECKED_MAX):
-        await rule.check(dict(each(group)), run)
+async def _check_early(index: GuardedIndex, due: Sequence[_Due], run: Run) -> None:
+    early = run.exec.deferral.early_checks()
+    for some in run.spools.groups(due, CHECKED_MAX):
+        entries = {ticket: entry for entry, _, ticket in each(some)}
+        doubtful = early.doubtful_beside(entries)
+        if doubtful is None:
+            return
+        passed = await index.check_early(await _still_written(some, run), doubtful, run)
+        for ticket, entry in entries.items():
+            if entry in passed:
+                early.note_passed(ticket)
+
+
+async def _check(index: GuardedIndex, due: Sequence[_Due], run: Run) -> None:
+    """Raises: 23505, 23P01."""
+    early = run.exec.deferral.early_checks()
+    for some in run.spools.groups(due, CHECKED_MAX):
+        rows = await _still_written([one for one in each(some) if not early.has_passed(one[2])], run)
+        conflict = await index.check(rows, run)
+        if conflict is not None:
+            raise index.violation(_later_row_first(conflict, due), run)
         await run.changed()
 
 
-class _Key:
-    """A deferrable key: no two rows have the same in the end."""
+async def _still_written(due: Sequence[_Due], run: Run) -> list[tuple[bytes, Row]]:
+    """The entries that the transaction has not removed again, with their rows. Another entry has its own check."""
+    rows, buffered = {entry: row for entry, row, _ in each(due)}, run.transaction.writes.values
+    intents = await run.transaction.intents_on([entry for entry in each(rows) if entry not in buffered])
+    return [(entry, row) for entry, row in each(rows.items()) if intents.get(entry, buffered.get(entry)) is not None]
 
-    def __init__(self, change: TableChange, writer: RowWriter, index: IndexWriter) -> None:
-        self._change = change
-        self._writer = writer
-        self._index = index
-        self._guard = IndexSpace(change.table, guard_of(index.index))
 
-    def due(self, change: Changed, run: Run) -> dict[bytes, Row]:
-        """By its guard: a row of each key that a row got or lost."""
-        _, old, new = change
-        before, after = (None if row is None else self._guard_of(row, run) for row in (old, new))
-        if before == after:
-            return {}
-        return {key: row for key, row in ((before, old), (after, new)) if key is not None and row is not None}
+def _later_row_first(conflict: Conflict, due: Sequence[_Due]) -> Conflict:
+    """A row may have met one of a later batch. The error names the later row as the new one."""
+    new, is_later = conflict.new, False
+    for place, (entry, row, _) in enumerate(each(due)):
+        if is_later and entry == conflict.entry:
+            return Conflict(NewRow(place, entry, conflict.values, row), new.entry, new.values)
+        is_later = is_later or entry == new.entry
+    return conflict
 
-    def _guard_of(self, row: Row, ctx: Any) -> bytes | None:
-        values = self._index.values(row, ctx)
-        if None in values and not self._index.index.nulls_not_distinct:
-            return None
-        return self._guard.unique_key(values, self._index.shard(row))
 
-    async def check(self, due: Mapping[bytes, Row], run: Run) -> None:
-        """Count the rows of these keys. Raises: 23505."""
-        transaction = run.transaction
-        held = await transaction.lock(Pile(each(due)), LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if any(lock.changed for lock in each(held)):
-            transaction.begin_statement()
-        for guard, row in each(due.items()):
-            count = await self._count(row, run)
-            if count > 1:
-                raise unique_violation(self._change, self._writer, self._index.index, row, run)
-            if count:
-                run.put(guard, b"")
-            else:
-                run.delete(guard)
+class _Key(GuardedIndex):
+    """A deferrable key. Each value has a guard of its own, so all rows under one guard conflict."""
 
-    async def _count(self, row: Row, run: Run) -> int:
-        values = self._index.values(row, run)
-        spans = self._index.space.spans_of_key(values, self._index.shard(row) or None)
-        count = 0
-        async for chunk in run.transaction.scan_spans(spans):
-            count += len(chunk)
-        return count
+    def exclude(self, one: Values, other: Values, run: Run) -> bool:
+        return True
+
+    async def first_conflict(self, group: Sequence[NewRow], doubtful: Container[bytes], run: Run) -> Conflict | None:
+        first, own = group[0], {new.entry for new in group}
+        spans = self._entries.space.spans_of_key(first.values, self._entries.shard(first.row) or None)
+        async with aclosing(run.transaction.scan_spans(spans)) as chunks:
+            async for chunk in chunks:
+                for entry, _ in chunk:
+                    if entry not in own:
+                        return Conflict(first, entry, first.values)
+        return Conflict(group[1], first.entry, first.values) if len(group) > 1 else None
+
+    def violation(self, conflict: Conflict, run: Run) -> QueryError:
+        return unique_violation(self._change, self._writer, self._entries.index, conflict.new.row, run)

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.scheduler.yielding import each
+from shardforge.sql.execute.constraints.early_checks import EarlyChecks
 from shardforge.sql.execute.constraints.work_queue import Deferrable, Pending, Task, WorkQueue
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spools import Spools
@@ -37,10 +38,11 @@ class DeferralMark(NamedTuple):
 class Deferral:
     """One transaction's timing of deferrable constraints, by their oids."""
 
-    __slots__ = ("_checks", "_everything", "_plans", "_single", "_spools")
+    __slots__ = ("_checks", "_early", "_everything", "_plans", "_single", "_spools")
 
     def __init__(self) -> None:
         self._checks: WorkQueue | None = None
+        self._early: EarlyChecks | None = None
         self._spools: Spools | None = None
         self._plans: Account | None = None
         """The memory of the tasks in `_checks`, which cannot go to a file."""
@@ -58,6 +60,12 @@ class Deferral:
             return False
         said = self._single.get(key.oid, self._everything) if self._single else self._everything
         return key.initially_deferred if said is None else said
+
+    def early_checks(self) -> EarlyChecks:
+        """The rows that were checked before their time. Most transactions have none, so it is made when needed."""
+        if self._early is None:
+            self._early = EarlyChecks()
+        return self._early
 
     def _due(self, queue: WorkQueue) -> set[Task]:
         return {task for task in each(queue.tasks) if task.constraint is None or not self.deferred(task.constraint)}

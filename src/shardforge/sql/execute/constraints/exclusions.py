@@ -1,8 +1,7 @@
 """Exclusion constraints: no two rows may fulfil the operators of all columns, as in `room WITH =, during WITH &&`.
 
 The rows that a statement has written are compared with the others when it ends, or at the commit. Rows can only exclude
-each other when the columns with `=` are equal, so such a group of rows has a guard (`deferrable_keys`): of two
-transactions that write to one group, the second waits for the first and then sees its rows.
+each other when the columns with `=` are equal, so such a group of rows has one guard (`guarded`).
 
 Where the only other column is one of ranges with `&&`, the rows of a group do not overlap. In the order of the index
 each then ends before the next begins, and a new one need only be compared with its neighbour. Shapes are in the order
@@ -12,21 +11,23 @@ Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_u
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, Container, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import combinations, pairwise
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, NamedTuple
 
 from shardforge.encoding.keys import is_shape
 from shardforge.encoding.storedtypes import subtype_of
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import Pile, in_order
-from shardforge.scheduler.hashtables import key_set, table_for
+from shardforge.ids import Bounds
+from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.keyspace import IndexSpace, Limit, equal_places, guard_of
+from shardforge.sql.catalog.keyspace import Limit, equal_places
 from shardforge.sql.execute.constraints.details import conflict_detail, current_viewer
-from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.constraints.guarded import Conflict, GuardedIndex, NewRow, Values
+from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
@@ -34,17 +35,14 @@ from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Range
-from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
-if TYPE_CHECKING:
-    from shardforge.sql.execute.dml.target import Changed
-
-Values = Sequence[Any]
 READ_AT_ONCE: Final = 256
 MANY: Final = 32
 """This many new rows of a group are compared in one scan."""
 OTHERS_EACH: Final = 100
 """While there are no more entries than this for each of them."""
+COMPARED_MAX: Final = 256
+"""An error names the oldest among this many rows that exclude the new one."""
 
 
 class Comparison:
@@ -112,154 +110,180 @@ def _itself(value: Any) -> Any:
     return value
 
 
-class Exclusion:
+class _Stored(NamedTuple):
+    """A row that was found in the index."""
+
+    entry: bytes
+    values: Values
+    row: Row
+
+
+class _Disjoint:
+    """New rows whose ranges do not overlap, in their order."""
+
+    def __init__(self, comparison: Comparison) -> None:
+        self._comparison = comparison
+        self._keys: list[Any] = []
+        self.rows: list[NewRow] = []
+
+    def add(self, new: NewRow) -> None:
+        key = self._comparison.key(new.values[-1])
+        place = bisect_left(self._keys, key)
+        self._keys.insert(place, key)
+        self.rows.insert(place, new)
+
+    def first_excluded_by(self, values: Values, run: Run) -> NewRow | None:
+        """The row that was written first, among those that overlap a range."""
+        behind = bisect_left(self._keys, self._comparison.key(values[-1]))
+        found: list[NewRow] = []
+        for place in each(range(max(behind - 1, 0), len(self.rows))):
+            if self._comparison.exclude(self.rows[place].values, values, run):
+                found.append(self.rows[place])
+            elif place >= behind:
+                break
+        return min(found, key=lambda new: new.place, default=None)
+
+
+class Exclusion(GuardedIndex):
     """One exclusion constraint of a changed table."""
 
     def __init__(self, change: TableChange, writer: RowWriter, entries: IndexWriter) -> None:
-        self._change = change
-        self._writer = writer
-        self._entries = entries
+        super().__init__(change, writer, entries)
         self._comparison = Comparison(entries)
-        self._places = equal_places(entries.index)
-        self._guard = IndexSpace(change.table, guard_of(entries.index))
 
-    def due(self, change: Changed, run: Run) -> dict[bytes, Row]:
-        """By its entry: a row that is to be compared with others, if it has changed in what they are compared by."""
-        _, old, new = change
-        if new is None or not (after := self._entries.entries(new, run)):
-            return {}
-        if None in self._entries.values(new, run) or (old is not None and self._entries.entries(old, run) == after):
-            return {}
-        return {after[0].key: new}
+    def exclude(self, one: Values, other: Values, run: Run) -> bool:
+        return self._comparison.exclude(one, other, run)
 
-    async def check(self, due: Mapping[bytes, Row], run: Run) -> None:
-        """Compare the rows with the others of their groups. Raises: 23P01."""
-        transaction, entries = run.transaction, self._entries
-        groups: MutableMapping[bytes, list[tuple[Values, Row]]] = table_for(len(due))
-        for row in each(due.values()):
-            values = entries.values(row, run)
-            guard = self._guard.unique_key([values[place] for place in self._places], entries.shard(row))
-            groups.setdefault(guard, []).append((values, row))
-        held = await transaction.lock(Pile(each(groups)), LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if any(lock.changed for lock in each(held)):
-            transaction.begin_statement()
-        found = await transaction.get_many(Pile(each(due)))
-        stored = zip(each(due.values()), found, strict=True)
-        gone = key_set(id(row) for row, entry in stored if entry is None)  # before the commit
-        for group in each(groups.values()):
-            there = [(values, row) for values, row in each(group) if id(row) not in gone]
-            if len(there) < MANY or not self._comparison.in_order or not await self._compared_in_order(there, run):
-                for values, row in reversed(there):
-                    yield_point()
-                    other = await self._excluding(values, row, run)
-                    if other is not None:
-                        raise self._conflict(values, other, run)
-        for guard in each(groups):
-            run.put(guard, b"")
-
-    async def _compared_in_order(self, group: Sequence[tuple[Values, Row]], run: Run) -> bool:
-        """Compare all entries from the first of many new ones on, each with the next. Raises: 23P01.
-
-        False: there are too many others between the new ones.
-        """
-        entries, comparison = self._entries, self._comparison
-        key = comparison.key
-        filled = Pile(item for item in each(group) if not item[0][-1].flags & EMPTY_FLAG)
-        ordered = Pile(in_order(filled, lambda item: key(item[0][-1])))
-        if not ordered:
-            return True
-        (first, row), (last, _) = ordered[0], ordered[-1]
-        before = await self._excluding(first, row, run)
-        if before is not None:
-            raise self._conflict(first, before, run)
-        low, high = Limit(first[-1], inclusive=True), self._begin_of_next(last[-1])
-        spans = entries.space.spans(first[: comparison.leading], low, high, entries.shard(row) or None, not_null=True)
-        if len(spans) > 1:
-            return False
-        left = len(ordered) * OTHERS_EACH
-        previous: Values | None = None
-        new = key_set(self._writer.row_key(row) for _, row in group)
-        async for chunk in run.transaction.scan_spans(spans):
-            left -= len(chunk)
-            if left < 0:
-                return False
-            for start in range(0, len(chunk), READ_AT_ONCE):
-                keys = [key for _, key in chunk[start : start + READ_AT_ONCE]]
-                found = await run.transaction.get_many(keys)
-                yield_point()
-                for own, stored in zip(keys, found, strict=True):
-                    assert stored is not None, "an entry has a row"
-                    values = entries.values(self._writer.decode(stored), run)
-                    if previous is not None and comparison.exclude(values, previous, run):
-                        pair = (values, previous) if own in new else (previous, values)
-                        raise self._conflict(*pair, run)
-                    previous = values
-        return True
-
-    @staticmethod
-    def _begin_of_next(wanted: Range) -> Limit | None:
-        """Ranges that begin behind this one's end cannot overlap it."""
-        if wanted.upper is None:
-            return None
-        return Limit(Range(LOWER_INC | UPPER_INF, wanted.upper, None), inclusive=True)
-
-    async def excludes(self, row: Row, run: Run) -> bool:
-        """Whether a row that is not stored yet is excluded by another."""
-        entries = self._entries
-        values = entries.values(row, run)
-        if None in values or not entries.entries(row, run):
-            return False
-        guard = self._guard.unique_key([values[place] for place in self._places], entries.shard(row))
-        [held] = await run.transaction.lock([guard], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        if held.changed:
-            run.transaction.begin_statement()
-        return await self._excluding(values, row, run) is not None
-
-    async def _excluding(self, values: Values, row: Row, run: Run) -> Values | None:
-        """The values of another row that excludes this one."""
-        entries, comparison = self._entries, self._comparison
-        own = self._writer.row_key(row)
-        low, high = comparison.limits(values)
-        if comparison.in_order:
-            wanted: Range = values[-1]
-            if wanted.flags & EMPTY_FLAG:
-                return None
-            high = self._begin_of_next(wanted)
-        spans = entries.space.spans(
-            values[: comparison.leading], low, high, entries.shard(row) or None, not_null=comparison.in_order
-        )
-        for start, end in spans:
-            async with aclosing(run.transaction.scan(start, end, reverse=comparison.in_order)) as chunks:
-                async for chunk in chunks:
-                    found, enough = await self._compared([key for _, key in chunk if key != own], values, run)
-                    if found is not None:
-                        return found
-                    if enough:
-                        break
+    async def first_conflict(self, group: Sequence[NewRow], doubtful: Container[bytes], run: Run) -> Conflict | None:
+        places = {new.entry: new.place for new in each(group)}
+        if self._comparison.in_order:
+            group = [new for new in each(group) if not new.values[-1].flags & EMPTY_FLAG]
+            if len(group) >= MANY:
+                found = await self._first_of_many(group, places, doubtful, run)
+                if found is None:
+                    return None
+                later = {entry for entry, place in places.items() if place >= found.new.place}
+                return await self._conflict_of(found.new, places, later, doubtful, run) or found
+        later = set(places)
+        for new in group:
+            yield_point()
+            if (found := await self._conflict_of(new, places, later, doubtful, run)) is not None:
+                return found
+            later.remove(new.entry)
         return None
 
-    async def _compared(self, keys: Sequence[bytes], values: Values, run: Run) -> tuple[Values | None, bool]:
-        """(what excludes the row, whether no other entry can) among the rows of some entries."""
-        comparison = self._comparison
-        step = 1 if comparison.in_order else READ_AT_ONCE
-        for start in range(0, len(keys), step):
-            found = await run.transaction.get_many(keys[start : start + step])
-            yield_point()
-            for stored in found:
-                assert stored is not None, "an entry has a row"
-                other = self._entries.values(self._writer.decode(stored), run)
-                if comparison.exclude(values, other, run):
-                    return other, True
-                if comparison.in_order and other[-1].lower != values[-1].upper:
-                    return None, True
-        return None, False
+    async def _conflict_of(
+        self, new: NewRow, places: Mapping[bytes, int], later: Container[bytes], doubtful: Container[bytes], run: Run
+    ) -> Conflict | None:
+        """Find the oldest row that excludes a new one, as a small index of PostgreSQL does.
 
-    def _conflict(self, values: Values, other: Values, run: Run) -> QueryError:
-        index, table = self._entries.index, self._change.table
+        `places` tells the age of the new rows. For the other rows the primary key has to stand in.
+        """
+        found: list[_Stored] = []
+        async with aclosing(self._near(new, None, later, doubtful, run)) as others:
+            async for other in others:
+                if self.exclude(new.values, other.values, run):
+                    found.append(other)
+                    if len(found) == COMPARED_MAX:
+                        break
+        if not found:
+            return None
+        oldest = min(found, key=lambda other: (places.get(other.entry, -1), self._primary_key(other.row)))
+        return Conflict(new, oldest.entry, oldest.values)
+
+    def _primary_key(self, row: Row) -> bytes:
+        writer = self._writer
+        return self._entries.space.primary_suffix([row[writer.position[attnum]] for attnum in writer.key_columns])
+
+    async def _first_of_many(
+        self, group: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
+    ) -> Conflict | None:
+        """Compare many new ranges with each other in memory, and then with the stored ones around them."""
+        disjoint = _Disjoint(self._comparison)
+        first: Conflict | None = None
+        for new in each(group):
+            if (earlier := disjoint.first_excluded_by(new.values, run)) is not None:
+                first = Conflict(new, earlier.entry, earlier.values)
+                break
+            disjoint.add(new)
+        async for other in self._around(disjoint.rows, own, doubtful, run):
+            met = disjoint.first_excluded_by(other.values, run)
+            if met is not None and (first is None or met.place < first.new.place):
+                first = Conflict(met, other.entry, other.values)
+        return first
+
+    async def _around(
+        self, ordered: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
+    ) -> AsyncGenerator[_Stored, None]:
+        """All rows that may overlap some new ranges. One scan finds them, unless too many lie between these."""
+        async for other in self._near(ordered[0], None, own, doubtful, run):
+            yield other
+        left = len(ordered) * OTHERS_EACH
+        async with aclosing(run.transaction.scan_spans(self._spans(ordered[-1], ordered[0]))) as chunks:
+            async for chunk in chunks:
+                left -= len(chunk)
+                if left < 0:
+                    break
+                for some in portions([pair for pair in chunk if pair[0] not in own], READ_AT_ONCE):
+                    for other in await self._read(some, run):
+                        yield other
+        for previous, new in pairwise(ordered if left < 0 else ()):
+            yield_point()
+            async for other in self._near(new, previous, own, doubtful, run):
+                yield other
+
+    async def _near(
+        self, new: NewRow, since: NewRow | None, skipped: Container[bytes], doubtful: Container[bytes], run: Run
+    ) -> AsyncGenerator[_Stored, None]:
+        """The rows that may exclude a new one. Ranges are read backwards, up to the first that begins before it."""
+        are_ranges, key = self._comparison.in_order, self._comparison.key
+        for span in self._spans(new, since):
+            async with aclosing(self._rows_in(span, skipped, run)) as others:
+                async for other in others:
+                    yield other
+                    if are_ranges and other.entry not in doubtful and key(other.values[-1]) < key(new.values[-1]):
+                        break
+
+    def _spans(self, new: NewRow, since: NewRow | None) -> list[Bounds]:
+        """Where the entries lie that may exclude a row. With `since`, they begin at that row's range."""
+        entries, comparison = self._entries, self._comparison
+        low, high = comparison.limits(new.values)
+        if comparison.in_order:
+            low = None if since is None else Limit(since.values[-1], inclusive=True)
+            end = new.values[-1].upper  # a range that begins behind it cannot overlap this one
+            high = None if end is None else Limit(Range(LOWER_INC | UPPER_INF, end, None), inclusive=True)
+        equal, shard = new.values[: comparison.leading], entries.shard(new.row) or None
+        return entries.space.spans(equal, low, high, shard, not_null=comparison.in_order)
+
+    async def _rows_in(self, span: Bounds, skipped: Container[bytes], run: Run) -> AsyncGenerator[_Stored, None]:
+        """The rows of a span's entries. Of ranges the first is usually enough, so few are read at first."""
+        step = 1 if self._comparison.in_order else READ_AT_ONCE
+        async with aclosing(run.transaction.scan(*span, reverse=self._comparison.in_order)) as chunks:
+            async for chunk in chunks:
+                left = [pair for pair in chunk if pair[0] not in skipped]
+                while left:
+                    for other in await self._read(left[:step], run):
+                        yield other
+                    left, step = left[step:], min(2 * step, READ_AT_ONCE)
+
+    async def _read(self, entries: Sequence[tuple[bytes, bytes]], run: Run) -> list[_Stored]:
+        """The rows of some entries, without those that have a NULL and so exclude nothing."""
+        stored = await run.transaction.get_many([key for _, key in entries])
+        yield_point()
+        found: list[_Stored] = []
+        for (entry, _), value in zip(entries, stored, strict=True):
+            assert value is not None, "an entry has a row"
+            row = self._writer.decode(value)
+            if None not in (values := self._entries.values(row, run)):
+                found.append(_Stored(entry, values, row))
+        return found
+
+    def violation(self, conflict: Conflict, run: Run) -> QueryError:
+        index, table, viewer = self._entries.index, self._change.table, current_viewer(run.eval)
         return QueryError(
             f'conflicting key value violates exclusion constraint "{index.name}"',
             "23P01",
-            detail=conflict_detail(current_viewer(run.eval), table, index, values, other, is_build=False),
+            detail=conflict_detail(viewer, table, index, conflict.new.values, conflict.values, is_build=False),
             schema=self._change.schema,
             table=table.name,
             constraint=index.name,

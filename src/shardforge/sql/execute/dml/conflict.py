@@ -15,6 +15,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.dml.arbiters import NO_ARBITER
 from shardforge.sql.bind.query.from_items import PRESENT
 from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.execute.constraints import guarded
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of
 from shardforge.sql.execute.context import Row, Run
@@ -30,6 +31,7 @@ from shardforge.sql.execute.fastpath.shortcuts import UPSERT_TOGETHER
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
+from shardforge.txn.claims import wait_for
 from shardforge.txn.conditional_locks import proposal
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 from shardforge.txn.proposals import Proposal, held_before, meet, withdraw
@@ -117,19 +119,26 @@ class _Arbiters:
         """The key of a stored row."""
         return self._target.writer.row_key(self._own(row))
 
-    async def exclude(self, row: Row, run: Run) -> bool:
-        """Whether an exclusion constraint keeps a proposed row out."""
-        if not self._exclusions:
-            return False
-        writes = run.transaction.writes
-        writes.enter()  # the statement's own rows exclude too, though it does not see them
-        try:
-            for exclusion in self._exclusions:
-                if await exclusion.excludes(self._own(row), run):
-                    return True
-            return False
-        finally:
-            writes.leave()
+    async def admit(self, row: Row, keys: Proposal, run: Run) -> tuple[bool, bytes | None]:
+        """Return whether a proposed row may be inserted, and the key of the row that it has met under a unique key.
+
+        While it waits for the sake of an exclusion constraint, it holds none of its keys.
+        """
+        transaction = run.transaction
+        before = held_before(transaction, keys) if self._exclusions else ()
+        while (existing := await self.meet(keys, run)) is None and self._exclusions:
+            transaction.writes.enter()  # the statement's own rows exclude too, though it does not see them
+            try:
+                obstacle = await guarded.propose(self._exclusions, self._own(row), run)
+            finally:
+                transaction.writes.leave()
+            if obstacle is None:
+                break
+            withdraw(transaction, before)
+            if isinstance(obstacle, guarded.Conflict):
+                return False, None
+            await wait_for(transaction, obstacle.key)
+        return existing is None, existing
 
     def refuse_deferrable(self) -> None:
         """A proposed row has met no other so far. Raises: 55000 if a deferrable constraint is left to ask."""
@@ -242,7 +251,7 @@ class Conflict:
         self, rows: Sequence[Row], found: Sequence[_Arbiters], wanted: Sequence[Proposal], run: Run
     ) -> list[_Stored]:
         """Let each row wait for its keys, and be stored, before the next one. Many rows take these steps together."""
-        updater, transaction = self.updater, run.transaction
+        updater = self.updater
         touched = KeySet(run.spools)
         if updater is not None:
             touched = run.memo.setdefault(self, touched)
@@ -255,16 +264,12 @@ class Conflict:
         for offset, (row, arbiters, own) in enumerate(zip(each(rows), found, wanted, strict=True)):
             if not run.exec.coordinator.is_alone:
                 await ahead.reach(offset, run)
-            before = held_before(transaction, own)
-            existing = await arbiters.meet(own, run)
-            if existing is None:
-                if await arbiters.exclude(row, run):
-                    withdraw(transaction, before)
-                    continue
+            is_new, existing = await arbiters.admit(row, own, run)
+            if is_new:
                 arbiters.refuse_deferrable()
                 touched.update(await self._inserter.store([row], run, numbered=self._numbered))
                 done.append((offset, row, None))
-            elif updater is not None:
+            elif updater is not None and existing is not None:
                 if existing in touched or existing in (run.written or ()):
                     raise _affected_twice()
                 old, updated = await self._update(updater, arbiters, existing, row, run)

@@ -24,11 +24,11 @@ class DeleteLocks:
         if len(found) > KEYS_A_CALL:
             return
         rows = [tuple([source[place] for place in self._places]) for source in found.values()]
-        entries = [entry for index in self._indexes for row in rows for entry in index.old_entries(row, run)]
+        entries = [index.leaving(one) for index in self._indexes for row in rows for one in index.old_entries(row, run)]
         await ask_ahead(run.transaction, dict.fromkeys([*found, *[one.key for one in entries if one.unique]], NEW))
 
 
 def delete_locks_of(target: Target, places: Sequence[int]) -> DeleteLocks | None:
     """The locks of a DELETE from this table. None if it has no unique entries that follow from its columns alone."""
-    indexes = [one for one in target.writer.indexes if one.index.unique and not one.is_computed]
+    indexes = [one for one in target.writer.indexes if (one.index.unique or one.index.guarded) and not one.is_computed]
     return DeleteLocks(indexes, places) if indexes else None

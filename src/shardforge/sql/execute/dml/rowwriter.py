@@ -134,6 +134,7 @@ class IndexWriter:
         self._predicate = None if predicate is None else compile_expression(predicate, layout)
         if not index.is_computable:
             self._predicate = _refusing(index)
+        self._is_guarded = index.guarded
         self._delete_only = index.state == "delete_only"
         self.shares_keys = index.unique and index.state == "write_only"
         """Whether a row may have no entry yet, while another row with the same key has one."""
@@ -220,6 +221,10 @@ class IndexWriter:
             for offset, row in enumerate(rows):
                 self._add(row, offset, keys[offset], ctx, new)
 
+    def leaving(self, entry: Entry) -> Entry:
+        """An entry that is being removed. In a guarded index it is locked as a unique one is: new rows wait for it."""
+        return Entry(entry.key, unique=True) if self._is_guarded else entry
+
     def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:
         """Add the deletions of the entries that stored rows may have."""
         for offset, row in enumerate(rows):
@@ -234,7 +239,7 @@ class IndexWriter:
             return
         entry = self.entry(row, ctx)
         if entry is not None:
-            into.add(entry, value, place)
+            into.add(entry if value is not None else self.leaving(entry), value, place)
 
     def values(self, row: Row, ctx: Any) -> Sequence[Any]:
         """The indexed values of a row, for messages."""

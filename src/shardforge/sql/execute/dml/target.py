@@ -293,7 +293,8 @@ class Target:
                     before, after = index.old_entries(old, run), index.entries(new, run)
                 if before:
                     is_referable = is_referable or (index.is_referable and before[0].unique)
-                    removed += await self._own_entries(before, key, run) if index.shares_keys else before
+                    own = await self._own_entries(before, key, run) if index.shares_keys else before
+                    removed += map(index.leaving, own)
                 added += after
             leaving.append(_Leaving(removed, is_referable) if removed else _NOTHING)
             arriving.append(_Arriving(new_key, added))

@@ -1,0 +1,221 @@
+"""Checks new rows against a deferrable key or an exclusion constraint, beside other transactions.
+
+    claim the values -> compare with the newest committed rows and the own ones -> compare with the others' claims
+
+A row that meets another's claim, or an entry that another is removing, gives its claim back, waits, and begins again.
+Invariant: a row passes only by a snapshot that was taken after its claim. So each rival's row is either in that
+snapshot, or its claim was listed, or the rival will see this row's claim.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Container, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from shardforge.errors import QueryError, serialization_failure
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.shard.locks.claims import ANY_VALUE, claimed_value
+from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.plan.table_changes import TableChange
+from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.txn.claims import Claims, is_staying, wait_for
+from shardforge.txn.coordinator import Isolation
+from shardforge.txn.read_views import PresentView
+
+Values: TypeAlias = Sequence[Any]
+PAIRS_MAX: Final = 100_000
+"""New rows wait for the others' claims in their group, rather than make more comparisons than this."""
+_UNWRITTEN: Final = b""
+"""In the place of a proposed row's entry. A stored row may have the very same one, and conflicts then."""
+
+
+class NewRow(NamedTuple):
+    """A row that is being checked."""
+
+    place: int
+    """Its place among the rows of the check, which are in the order of their writes."""
+    entry: bytes
+    values: Values
+    row: Row
+
+
+class Conflict(NamedTuple):
+    """A new row, and the entry and the values of another row that does not admit it."""
+
+    new: NewRow
+    entry: bytes
+    values: Values
+
+
+class Blocked(NamedTuple):
+    """A new row whose fate depends on the transaction that holds `key`."""
+
+    new: NewRow
+    key: bytes
+
+
+Groups: TypeAlias = dict[bytes, list[NewRow]]
+"""New rows by their guards."""
+
+
+class GuardedIndex(ABC):
+    """The index of a deferrable key or an exclusion constraint. Its subclasses know which rows conflict."""
+
+    def __init__(self, change: TableChange, writer: RowWriter, entries: IndexWriter) -> None:
+        self._change = change
+        self._writer = writer
+        self._entries = entries
+        index, places = entries.index, range(len(entries.types))
+        self._guard = IndexSpace(change.table, guard_of(index))
+        self._equal: Sequence[int] = equal_places(index) if index.exclusion else places
+        self._claimed = [place for place in places if place not in self._equal]
+        """The columns whose values a claim shows. The guard stands for the others."""
+        self._codec = RowCodec([[(place, entries.types[place]) for place in self._claimed]])
+
+    @abstractmethod
+    def exclude(self, one: Values, other: Values, run: Run) -> bool:
+        """Whether two rows under one guard conflict."""
+
+    @abstractmethod
+    async def first_conflict(self, group: Sequence[NewRow], doubtful: Container[bytes], run: Run) -> Conflict | None:
+        """The first new row under a guard that conflicts with an earlier one, or with any other row of the table.
+
+        `doubtful` has entries that may conflict with others, and whose check does not follow at once.
+        """
+
+    @abstractmethod
+    def violation(self, conflict: Conflict, run: Run) -> QueryError:
+        """The error that reports a conflict."""
+
+    def entry_to_check(self, old: Row | None, new: Row | None, run: Run) -> bytes | None:
+        """The new entry of a changed row, unless it has none that could conflict."""
+        entries = self._entries
+        if new is None or not (after := entries.entries(new, run)):
+            return None
+        if not entries.index.nulls_not_distinct and None in entries.values(new, run):
+            return None
+        return None if old is not None and entries.entries(old, run) == after else after[0].key
+
+    async def check(self, rows: Sequence[tuple[bytes, Row]], run: Run) -> Conflict | None:
+        """Find the first conflict of written rows, which come with their entries. It waits for other transactions."""
+        transaction = run.transaction
+        while rows:
+            groups, claims = self._grouped(rows, run), Claims(transaction)
+            obstacle = await self._first_obstacle(groups, claims, run)
+            if obstacle is None:
+                claims.keep()
+                break
+            # PostgreSQL goes row by row, unless the constraint is deferrable. So nobody overtakes the earlier rows.
+            passed = obstacle.new.place if claims.are_exact and not self._entries.index.deferrable else 0
+            kept = {guard: sum(new.place < passed for new in group) for guard, group in each(groups.items())}
+            await claims.give_back(kept)
+            if isinstance(obstacle, Conflict):
+                if transaction.isolation is Isolation.SERIALIZABLE:
+                    await _read_in_snapshot(obstacle.entry, run)
+                return obstacle
+            await wait_for(transaction, obstacle.key)
+            rows = rows[passed:]
+        return None
+
+    async def check_early(self, rows: Sequence[tuple[bytes, Row]], doubtful: Container[bytes], run: Run) -> set[bytes]:
+        """Return the entries of those written rows that pass without waiting. They need no other check."""
+        groups, claims = self._grouped(rows, run), Claims(run.transaction)
+        await claims.take_exact(self._values_to_claim(groups))
+        passed: Groups = {}
+        with PresentView(run.transaction):
+            for guard, rivals in each(claims.rivals.items()):
+                obstacle = await self._obstacle_in(groups[guard], rivals, doubtful, run)
+                passed[guard] = [new for new in groups[guard] if obstacle is None or new.place < obstacle.new.place]
+        await claims.give_back({guard: len(group) for guard, group in passed.items()})
+        return {new.entry for group in passed.values() for new in group}
+
+    async def check_proposed(self, row: Row, claims: Claims, run: Run) -> Conflict | Blocked | None:
+        """Take the claim of a row that is not written yet, and return what is in its way."""
+        if self.entry_to_check(None, row, run) is None:
+            return None
+        return await self._first_obstacle(self._grouped([(_UNWRITTEN, row)], run), claims, run)
+
+    def _grouped(self, rows: Sequence[tuple[bytes, Row]], run: Run) -> Groups:
+        groups: Groups = {}
+        for place, (entry, row) in enumerate(each(rows)):
+            values = self._entries.values(row, run)
+            guard = self._guard.unique_key([values[at] for at in self._equal], self._entries.shard(row))
+            groups.setdefault(guard, []).append(NewRow(place, entry, values, row))
+        return groups
+
+    def _values_to_claim(self, groups: Groups) -> dict[bytes, list[bytes]]:
+        encode, places = self._codec.encode, self._claimed
+        return {
+            guard: [encode([new.values[at] for at in places]) for new in each(group)]
+            for guard, group in each(groups.items())
+        }
+
+    async def _first_obstacle(self, groups: Groups, claims: Claims, run: Run) -> Conflict | Blocked | None:
+        """Take the claims, and find the first row that cannot pass now."""
+        transaction = run.transaction
+        await claims.take(self._values_to_claim(groups))
+        first: Conflict | Blocked | None = None
+        with PresentView(transaction):
+            for guard, group in each(groups.items()):
+                if first is not None and first.new.place < group[0].place:
+                    break
+                rivals = claims.rivals.get(guard)
+                found = Blocked(group[0], guard) if rivals is None else await self._obstacle_in(group, rivals, (), run)
+                if found is not None and (first is None or found.new.place < first.new.place):
+                    first = found
+        if isinstance(first, Conflict) and not await transaction.changed_among([first.entry]):
+            return first if await is_staying(transaction, first.entry) else Blocked(first.new, first.entry)
+        return first
+
+    async def _obstacle_in(
+        self, group: Sequence[NewRow], rivals: Sequence[bytes], doubtful: Container[bytes], run: Run
+    ) -> Conflict | Blocked | None:
+        conflict = await self.first_conflict(group, doubtful, run)
+        before = group if conflict is None else [new for new in group if new.place < conflict.new.place]
+        return self._first_claimed(before, rivals, run) or conflict
+
+    def _first_claimed(self, group: Sequence[NewRow], rivals: Sequence[bytes], run: Run) -> Blocked | None:
+        """The first new row that conflicts with another transaction's claim."""
+        if not group or not rivals:
+            return None
+        claimed: list[tuple[bytes, Values]] = []
+        for key in each(rivals):
+            value, values = claimed_value(key), list(group[0].values)
+            if value == ANY_VALUE or len(group) * len(rivals) > PAIRS_MAX:
+                return Blocked(group[0], key)
+            for place, shown in zip(self._claimed, self._codec.decode(value), strict=True):
+                values[place] = shown
+            claimed.append((key, values))
+        for new in group:
+            yield_point()
+            for key, other in each(claimed):
+                if self.exclude(new.values, other, run):
+                    return Blocked(new, key)
+        return None
+
+
+async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Conflict | Blocked | None:
+    """Return what keeps a row of ON CONFLICT DO NOTHING out. It holds the row's claims only if that is nothing."""
+    transaction = run.transaction
+    taken: list[Claims] = []
+    for index in indexes:
+        taken.append(Claims(transaction))
+        obstacle = await index.check_proposed(row, taken[-1], run)
+        if obstacle is not None:
+            for claims in taken:
+                await claims.give_back({})
+            if isinstance(obstacle, Conflict) and transaction.isolation is not Isolation.READ_COMMITTED:
+                await _read_in_snapshot(obstacle.entry, run)
+            return obstacle
+    for claims in taken:
+        claims.keep()
+    return None
+
+
+async def _read_in_snapshot(entry: bytes, run: Run) -> None:
+    """The client learns of the row with this entry, so that counts as a read. Raises 40001 if the snapshot lacks it."""
+    if await run.transaction.get(entry) is None:
+        raise serialization_failure()
