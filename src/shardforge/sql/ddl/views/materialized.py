@@ -28,6 +28,7 @@ from shardforge.sql.ddl.views.query import resolve_query, stored_text
 from shardforge.sql.ddl.views.query_uses import columns_used, routines_used, types_used
 from shardforge.sql.ddl.views.statements import uses_temporary
 from shardforge.sql.execute.context import Row, Run, portions
+from shardforge.sql.execute.dml.key_locks import lock_for_removal
 from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.plan.changes import ChangePlanner
@@ -119,7 +120,7 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
         async for chunk in scan_rows(ddl, table):
             difference.add_stored(chunk)
         for portion in portions(difference.gone):
-            await target.taken([change.key for change in portion], run)
+            await lock_for_removal([change.key for change in portion], run)
             await target.delete(portion, run)
             await run.changed()
         for part in difference.missing():

@@ -93,7 +93,7 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
 
 
 async def lock_for_removal(rows: Sequence[bytes], run: Run) -> None:
-    """Strengthen the locks of updated rows that leave their table. Raises: Restart."""
+    """Lock rows that leave their table by something other than DELETE. Raises: Restart."""
     await lock_keys([KeyChange(row, [row], []) for row in rows], run)
 
 
