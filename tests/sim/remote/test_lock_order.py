@@ -258,7 +258,7 @@ async def play(names: list[str], node: int, cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("node", [1, 2], ids=["at the leader", "at another node"])
 def test_waits_end_as_in_postgresql(node: int) -> None:
-    run_scene(partial(play, list(SCRIPTS), node), shards=1)
+    run_scene(partial(play, list(SCRIPTS) * 2, node), shards=1)  # a fast path needs a plan from the cache
 
 
 def test_they_do_where_entries_and_rows_have_different_leaders() -> None:
@@ -305,4 +305,4 @@ MUTANTS = {
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
     with mutated(*MUTANTS[name]), pytest.raises(AssertionError, match=name):
-        run_scene(partial(play, [name], 2), shards=1)
+        run_scene(partial(play, [name] * 3, 2), shards=1)  # by the third time, the leader has the plan
