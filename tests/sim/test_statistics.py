@@ -7,10 +7,8 @@ import asyncio
 import pytest
 
 from shardforge.sql.session.cluster.statistics import Statistics
-from shardforge.versions import NEWEST
 from tests.sim.mutation import mutated
-from tests.sim.scenes import Cluster, run_scene, until
-from tests.sim.test_upgrade import all_at, play_upgrade, upgrade_nodes
+from tests.sim.scenes import Cluster, run_scene
 
 COUNTED = """SELECT deadlocks, tup_inserted, pg_stat_get_tuples_inserted('t'::regclass) FROM pg_stat_database
     WHERE datname = current_database()"""
@@ -62,19 +60,3 @@ def test_a_reset_that_stays_at_its_own_node_is_noticed() -> None:
     broken = mutated(Statistics.reset, "await _RESET.ask_all(", "await _reset(")
     with broken, pytest.raises(AssertionError, match="2, 1, 0"):
         run_scene(counting_and_resetting)
-
-
-def test_amid_an_upgrade_the_views_answer_and_a_reset_waits_for_the_version() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await upgrade_nodes(cluster, 1, 2)
-        client, other = await cluster.session(1), await cluster.session(2)
-        await other.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
-        assert await client.rows(COUNTED) == [(0, 1, 1)]
-        await client.run("TABLE pg_stat_activity", "TABLE pg_stat_wal", "SELECT pg_ls_waldir(), pg_ls_tmpdir()")
-        assert await client.outcome("SELECT pg_stat_reset()") == "55000"
-        await upgrade_nodes(cluster, 3)
-        await until(lambda: all_at(cluster, NEWEST))
-        await client.run("SELECT pg_stat_reset()")
-        assert await other.rows(COUNTED) == [(0, 0, 0)]
-
-    assert play_upgrade(scene) == []

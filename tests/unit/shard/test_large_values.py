@@ -19,7 +19,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.reads import version_of
 from shardforge.shard.replica.machine import STEP_BYTES
 from shardforge.shard.state.application import Application
-from shardforge.shard.state.command import Assemble, Command, Commit, Fragment, Miss, Outcome, applied_of, decode
+from shardforge.shard.state.command import Age, Assemble, Command, Commit, Fragment, Miss, Outcome, applied_of, decode
 from shardforge.shard.state.weights import COMMAND_BYTES_MAX, fits_one_command
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
@@ -52,7 +52,7 @@ async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(tmp_path
             entries = [data[1:] for _, _, data in replica.machine.log.read(2, replica.group.last_index + 1)]
             commands = [command for data in filter(None, entries) for command in decode(data)]
             kinds = [type(command) for command in commands if not isinstance(command, Miss)]
-            assert kinds == [Fragment] * 8 + [Assemble, Commit]
+            assert kinds == [Age, *[Fragment] * 8, Assemble, Commit]
             assert max(map(len, entries)) < FRAGMENT_BYTES + 100
             shutil.copytree(live, copy)  # what a crash at this moment leaves
         assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
