@@ -152,3 +152,19 @@ async def test_a_referenced_row_stays_locked_when_its_partition_is_rewritten(aro
         await run(writer, "COMMIT")
         await task
         assert await run(writer, "SELECT id FROM clerk") == [(7,)]
+
+
+async def test_the_drop_of_a_partition_does_not_hold_it_while_it_waits_for_its_table():
+    async with sessions() as (writer, dropping):
+        await each_of(writer, "BEGIN", "INSERT INTO sale VALUES (1, 2)")
+        drop = await waiting(dropping, "DROP TABLE old_sale")
+        await each_of(writer, "SELECT FROM sale", "COMMIT")
+        await drop
+
+
+async def test_the_drop_of_a_child_does_not_wait_for_writers_of_its_parent():
+    async with sessions() as (writer, dropping):
+        await each_of(writer, "CREATE TABLE heir () INHERITS (west)", "INSERT INTO heir VALUES (2)", "TABLE west")
+        await each_of(writer, "BEGIN", "INSERT INTO west VALUES (1)")
+        await each_of(dropping, "SET lock_timeout = 1", "DROP TABLE heir")
+        assert await run(writer, "TABLE west") == [(1,)]

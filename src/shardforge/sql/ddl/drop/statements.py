@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/commands/dropcmds.c, tablecmds.c (RemoveRelat
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
@@ -275,6 +275,8 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     for routine in list(plan.routines.values()):
         plan.routines[routine.id] = await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)
     for relation in list(plan.relations.values()):
+        for whole in _partitioned_above(ddl, [relation]):  # whoever holds this one may want the partition next
+            await ddl.lock_exclusively(whole)
         plan.relations[relation.id] = await ddl.lock_exclusively(relation)
     for named in list(plan.types.values()):
         plan.types[named.id] = await ddl.lock_type(named, TableLockMode.ACCESS_EXCLUSIVE)
@@ -292,12 +294,12 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     affected |= {table.id: table for table, _ in (*plan.defaults.values(), *plan.triggers.values())}
     affected |= {table.id: table for table, _ in (*plan.columns.values(), *plan.policies.values())}
     affected |= {relation.id: relation for relation, _ in plan.rules.values()}
-    bounds = [relation.bound for relation in plan.relations.values() if isinstance(relation, Table) and relation.bound]
-    above = [table for bound in bounds if (table := ddl.catalog.table_by_id(bound.parent)) is not None]
-    above += [table for relation in plan.relations.values() for table in _parents(ddl, relation)]
+    above = _partitioned_above(ddl, plan.relations.values())
     affected |= {table.id: table for table in above if table.id not in plan.relations}
     for other in [*plan.relations.values(), *affected.values()]:
         await ddl.lock_exclusively(other)
+    for parent in [table for relation in plan.relations.values() for table in _parents(ddl, relation)]:
+        await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # who reads its children has locked these
     for gone in (*plan.types.values(), *plan.objects.values()):
         await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
     if ddl.may_repeat and ddl.catalog is not expanded:  # who held those locks may have made more dependents
@@ -327,6 +329,12 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
         if left is not None and index in left.indexes:
             await remove_index(ddl, left, index)
     await ddl.remove(*plan.types.values(), *plan.extensions.values(), *plan.objects.values())
+
+
+def _partitioned_above(ddl: Ddl, relations: Iterable[StoredRelation]) -> list[Table]:
+    """The tables of which some of the relations are partitions."""
+    bounds = [relation.bound for relation in relations if isinstance(relation, Table) and relation.bound]
+    return [table for bound in bounds if (table := ddl.catalog.table_by_id(bound.parent)) is not None]
 
 
 async def remove(ddl: Ddl, plan: DropPlan) -> None:
