@@ -71,7 +71,7 @@ def without_newer_indexes(
         if table is None:
             continue
         if is_newer(table, storage_number(table), storage_number(table)):
-            if any(change.id == table.id for change in catalog.changes):
+            if storage_number(table) in unseen:
                 raise unsupported("a table that the same REPEATABLE READ or SERIALIZABLE transaction has rewritten")
             raise serialization_failure(
                 f'Rows of table "{table.name}" were moved or removed after the transaction\'s snapshot.',
