@@ -241,7 +241,7 @@ def _not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: Wa
 
 def conflicting_row(transaction: Transaction, key: bytes, version: int, value: bytes, *, held: bool) -> Locked:
     """Return the row that ON CONFLICT has found under a proposed key, and count it as read rather than locked."""
-    changed = 0 < transaction.snapshot < version
+    changed = 0 < transaction.snapshot < version and not _is_in_own_index(transaction, key)
     if changed and transaction.isolation is not Isolation.READ_COMMITTED:
         raise serialization_failure()
     if transaction.reads is not None:

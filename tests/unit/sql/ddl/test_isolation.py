@@ -107,3 +107,48 @@ def test_a_partition_that_refers_to_rows_is_not_attached_while_they_are_deleted(
             assert caught.value.sqlstate == "23503"
 
     asyncio.run(main())
+
+
+NEW_KEYS = {
+    "index": ("a int", "CREATE UNIQUE INDEX ON t (a)"),
+    "primary key": ("a int", "ALTER TABLE t ADD PRIMARY KEY (a)"),
+    "rewrite": ("a int PRIMARY KEY", "ALTER TABLE t ALTER b TYPE int USING b + 1"),
+    "reindex": ("a int UNIQUE", "REINDEX TABLE t"),
+}
+
+
+async def sqlstate_of(session, statement: str) -> str:
+    await run(session, "SAVEPOINT s")
+    with pytest.raises(DatabaseError) as caught:
+        await run(session, statement)
+    await run(session, "ROLLBACK TO s")
+    return caught.value.sqlstate
+
+
+@pytest.mark.parametrize("level", LEVELS[:2])
+@pytest.mark.parametrize(("name", "rows"), [*[(name, 3) for name in NEW_KEYS], ("index", 2100)])
+async def test_unique_keys_hold_in_the_transaction_whose_ddl_has_written_them(level: str, name: str, rows: int) -> None:
+    column, ddl = NEW_KEYS[name]
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, f"CREATE TABLE t ({column}, b int)")
+        await run(session, f"INSERT INTO t SELECT generate_series(1, {rows})")
+        await run(session, f"BEGIN ISOLATION LEVEL {level}")
+        await run(session, ddl)
+        for double in ("INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (0), (1)", "UPDATE t SET a = 1 WHERE a = 2"):
+            assert await sqlstate_of(session, double) == "23505"
+        assert await run(session, "INSERT INTO t VALUES (0), (1) ON CONFLICT DO NOTHING RETURNING a") == [(0,)]
+        await run(session, "INSERT INTO t VALUES (2) ON CONFLICT (a) DO UPDATE SET b = 5")
+        await run(session, "DELETE FROM t WHERE a = 3")
+        await run(session, "COMMIT")
+        assert await run(session, "SELECT * FROM t WHERE a < 4 ORDER BY a") == [(0, None), (1, None), (2, 5)]
+
+
+async def test_a_table_that_another_has_truncated_asks_for_a_retry_also_after_own_ddl() -> None:
+    async with running_node() as node:
+        session = session_of(node)
+        for statement in ("CREATE TABLE t (a int)", "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1"):
+            await run(session, statement)
+        await run(session_of(node), "TRUNCATE t")
+        await run(session, "ALTER TABLE t ADD b int")
+        assert await sqlstate_of(session, "SELECT a FROM t") == "40001"

@@ -51,6 +51,7 @@ class BulkWriter:
         self._marker_key = b""
         self._pending: dict[bytes, bytes] = {}
         self._unique = 0
+        self._pending_unique: list[bytes] = []
         self.inside = inside
         self._taken: set[bytes] = set()
         """The unique keys that went into the DDL's own transaction."""
@@ -66,7 +67,9 @@ class BulkWriter:
         if unique and self.inside:
             self._taken.add(key)
         pending[key] = value
-        self._unique += unique
+        if unique:
+            self._unique += 1
+            self._pending_unique.append(key)
         return len(pending) >= self._batch
 
     async def begin(self) -> None:
@@ -112,7 +115,7 @@ class BulkWriter:
     async def finish(self) -> None:
         """Write the remaining changes. They take effect when the DDL commits, which removes the marker."""
         if not self._marker_key:
-            await self._write(self._ddl.transaction)
+            await self._write_inside()
             return
         if self._pending:
             await self.flush()
@@ -126,7 +129,7 @@ class BulkWriter:
     async def flush(self) -> None:
         """Write what has been added."""
         if self.inside:
-            await self._write(self._ddl.transaction)
+            await self._write_inside()
             await self._ddl.transaction.stream()
         else:
             await self.begin()
@@ -144,10 +147,18 @@ class BulkWriter:
         self._ddl.store.purge_wanted.set()
         return key
 
+    async def _write_inside(self) -> None:
+        """Write into the DDL's transaction. Without their locks, its later statements would find unique keys vacant."""
+        transaction = self._ddl.transaction
+        taken = await transaction.lock_new(self._pending_unique)
+        assert taken is None, "the keys are new, and `add` has refused doubles"
+        await self._write(transaction)
+
     async def _write(self, transaction: Transaction) -> None:
         for key, value in self._pending.items():
             transaction.put(key, value, blind=True)
         self._pending.clear()
+        self._pending_unique.clear()
 
     async def _unique_keys(self) -> int:
         """How many keys the unique indexes under the marker have."""
