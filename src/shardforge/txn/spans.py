@@ -122,6 +122,7 @@ class SpanScan(Scan):
                 await (self._begin_streamed() if shard is None else self._ask(shard, found, goal))
             except MovedError:
                 self._shard = None
+        self._drop_walk()  # a cursor may stand still for long, and would keep files that nobody else needs
         return found or None
 
     def close(self) -> None:
@@ -184,6 +185,7 @@ class SpanScan(Scan):
         if self._walk is not None:
             self._walk.close()
             self._walk = None
+            self._walked = None
 
     def _take(self, found: Chunk, rows: Chunk, reached: bytes) -> None:
         """Add the shard's rows of the part up to a bound, with what lies over them, and go on behind them."""
