@@ -263,7 +263,11 @@ GUARDS = {
     ),
     "a large commit": (
         partial(a_commit_is_under_way, node=4, query=BY_KEY, change=LARGE),
-        partial(patch.object, PendingKeys, "_hides_all", lambda *_: False),
+        partial(patch.object, PendingKeys, "_in_footprint", lambda *_: False),
+    ),
+    "the footprints of a read index": (
+        partial(a_commit_is_under_way, node=5, query=SCAN, change=LARGE),
+        partial(mutated, PendingKeys._in_footprint, "overlaps(footprint, start, end)", "False"),
     ),
     "the pending keys of a read index": (
         partial(a_commit_is_under_way, node=5, query=SCAN),

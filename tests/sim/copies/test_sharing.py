@@ -155,15 +155,19 @@ def test_a_mirror_and_its_loan_end_when_nobody_reads() -> None:
     play(scene, machines=1)
 
 
-def test_nobody_keeps_the_files_of_a_closed_mirror() -> None:
+def test_not_even_an_idle_cursor_keeps_the_files_of_a_closed_mirror() -> None:
     async def scene(s: Stage) -> None:
         await s.cluster.lead(1, 3)
-        await s.warm_reader(5)
+        await s.writer.run("INSERT INTO t SELECT generate_series(4, 1500)")
+        reader = await s.warm_reader(5)
+        await reader.run("BEGIN", "DECLARE idle NO SCROLL CURSOR FOR SELECT id FROM t", "FETCH idle")
         engine = weakref.ref(s.copy_at(5).engine)
         s.copy_at(5).give_up()
         await until(lambda: s.copy_at(5) is None)
         gc.collect()
         assert engine() is None
+        await s.writer.run("DELETE FROM t WHERE id > 1490")
+        assert await reader.rows("FETCH ALL idle") == [(row,) for row in range(2, 1501)]
 
     play(scene)
 
@@ -176,10 +180,12 @@ def test_a_commit_that_has_ended_hides_nothing_though_no_other_follows(node: int
         await asyncio.sleep(1)  # the cluster's own work after its start has taken its timestamps
         await s.writer.run(ADD)
         leader, stuck = s.cluster[3].services.leaders.led[1], PendingCommit(TxnId(1), Timestamp(1), [])
-        stuck.spans = KeySpans()
+        stuck.spans = KeySpans([(b"r", b"s")])
         leader.pending.open(stuck)
-        await reader.run(SCAN)
+        hidden = reader.start(SCAN)
+        await until(lambda: stuck.is_awaited)
         leader.pending.close(stuck)
+        assert await hidden == "ok"
         for _ in range(6):
             await reader.run(SCAN)
             await asyncio.sleep(0.11)

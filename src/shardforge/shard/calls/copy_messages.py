@@ -11,7 +11,9 @@ from shardforge.ids import NodeId, ShardId, Timestamp
 from shardforge.shard.calls.messages import Answer, Call
 
 Running: TypeAlias = tuple[int, int, Sequence[bytes] | None]
-"""A pending commit: its transaction, its floor, and its keys. A commit with too many has None, and hides all keys."""
+"""A pending commit: its transaction, its floor, and its keys. A commit with too many has None."""
+Footprints: TypeAlias = dict[int, Sequence[bytes]]
+"""The footprints of the commits that do not list their keys, by transaction. One that has neither hides all keys."""
 
 
 class AskReadIndex(Call["ReadIndex"], frozen=True, tag=43):
@@ -28,6 +30,8 @@ class ReadIndex(Answer, frozen=True, tag=143):
     timestamp: Timestamp
     index: int
     running: Sequence[Running]
+    footprints: Footprints = {}
+    """Release 0.5.0 neither sends nor reads the field."""
 
 
 class Lent(msgspec.Struct, frozen=True, array_like=True):
@@ -39,6 +43,7 @@ class Lent(msgspec.Struct, frozen=True, array_like=True):
     position: int
     applied: int
     running: Sequence[Running]
+    footprints: Footprints = {}
 
 
 class CopyName(NamedTuple):

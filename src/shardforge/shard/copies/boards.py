@@ -27,6 +27,8 @@ REMOVED: Final = 1
 """The note that a transaction's pending commit is gone."""
 WRITING: Final = 2
 """The note of a batch that the engine is about to take: its last entry, its bytes, and the keys of its versions."""
+PREWRITTEN_MANY: Final = 3
+"""As `PREWRITTEN`, with the commit's footprint in place of its keys."""
 
 Note: TypeAlias = tuple[int, int, int, Sequence[bytes] | None]
 """The kind, two numbers, and keys. None stands for all keys."""
@@ -93,9 +95,14 @@ class Board:
 
     def post(self, kind: int, first: int, second: int, keys: Sequence[bytes] | None) -> None:
         """Add a note. If its keys would take too much of the ring, it is about all keys."""
+        if not self.try_post(kind, first, second, keys):
+            self.try_post(kind, first, second, None)
+
+    def try_post(self, kind: int, first: int, second: int, keys: Sequence[bytes] | None) -> bool:
+        """Add a note, or return False if its keys would take too much of the ring."""
         body: bytes = _encode((kind, first, second, keys))
-        if _LENGTH_BYTES + len(body) > self._note_bytes_max:
-            body = _encode((kind, first, second, None))
+        if keys is not None and _LENGTH_BYTES + len(body) > self._note_bytes_max:
+            return False
         data, end = len(body).to_bytes(_LENGTH_BYTES, "little") + body, self.end
         at = end % self._size
         room = self._size - at
@@ -105,6 +112,7 @@ class Board:
             self._ring[at:] = data[:room]
             self._ring[: len(data) - room] = data[room:]
         self._words[_END] = end + len(data)
+        return True
 
     def notes(self, generation: int, start: int, end: int) -> list[Note] | None:
         """Return the notes between two former values of `end`, or None if they are not there any more."""

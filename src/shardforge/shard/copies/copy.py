@@ -34,7 +34,7 @@ class Copy(VersionReader):
         """The newest read index that the replica is known to have applied."""
         self._proven = 0
         """The replica has every commit up to this timestamp, except for those of `_pending`."""
-        self._pending = PendingKeys(())
+        self._pending = PendingKeys((), {})
         self._missed_since_ns = 0
         """When a reader first had to do without the copy under the present read index, or 0."""
         self._offers: list[ReadIndex] = []
@@ -75,7 +75,7 @@ class Copy(VersionReader):
             count -= 1
         if count:
             reached = self.reached = offers[count - 1]
-            self._proven, self._pending = reached.timestamp, PendingKeys(reached.running)
+            self._proven, self._pending = reached.timestamp, PendingKeys(reached.running, reached.footprints)
             self._missed_since_ns = 0
             del offers[:count]
 

@@ -16,7 +16,7 @@ from typing import Final
 from shardforge.ids import INFINITY, NodeId
 from shardforge.ports import Clock
 from shardforge.shard.calls.copy_messages import Lent
-from shardforge.shard.copies.boards import PREWRITTEN, REMOVED, Board
+from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, Board
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.copies.pending_keys import PendingKeys, has_key_in
 from shardforge.shard.replica.reader import LargeRowError
@@ -44,7 +44,10 @@ class Mirror(Copy):
         self.cache = cache
         self.generation: int = lent.generation
         self.keys_noted = 0
-        """The number of versions that the owner has written. The mirror pays for each of them."""
+        """The number of versions that the owner has written. The mirror pays for each of them.
+
+        The steps of a large commit do not count. They come to an end, and meanwhile the leader has no time for calls.
+        """
         self.behind_bytes = 0
         self._board = board
         self._position: int = lent.position
@@ -88,13 +91,17 @@ class Mirror(Copy):
         self._position = end
         for kind, first, second, keys in notes:
             if kind == PREWRITTEN:
-                self._note_pending(first, second, keys)
+                self._note_pending(first, second, keys, None)
+            elif kind == PREWRITTEN_MANY:
+                self._note_pending(first, second, None, keys)
             elif kind == REMOVED:
                 self._note_removed(first)
             else:
                 self._note_batch(first, second, keys)
 
-    def _note_pending(self, txn: int, floor: int, keys: Sequence[bytes] | None) -> None:
+    def _note_pending(
+        self, txn: int, floor: int, keys: Sequence[bytes] | None, footprint: Sequence[bytes] | None
+    ) -> None:
         """An owner that has begun to lead tells of its commits. This mirror still goes by its read indexes."""
 
     def _note_removed(self, txn: int) -> None:
@@ -103,7 +110,10 @@ class Mirror(Copy):
     def _note_batch(self, index: int, size: int, keys: Sequence[bytes] | None) -> None:
         self._noted = index
         self.behind_bytes += size
-        self.keys_noted += BEHIND_KEYS_MAX if keys is None else len(keys)
+        if keys is None:
+            self.keys_noted += BEHIND_KEYS_MAX
+        elif not self._pending.has_large:
+            self.keys_noted += len(keys)
         if self.behind_bytes > BEHIND_BYTES_MAX:
             self.give_up()
         elif keys is None or len(self._behind) + len(keys) > BEHIND_KEYS_MAX:
@@ -187,7 +197,7 @@ class LeaderMirror(Mirror):
     ) -> None:
         """`last_heard` returns the newest timestamp that this process knows to be allocated."""
         super().__init__(owner, lent, board, engine, cache)
-        self._pending = PendingKeys(lent.running)
+        self._pending = PendingKeys(lent.running, lent.footprints)
         self._clock = clock
         self._last_heard = last_heard
 
@@ -195,8 +205,10 @@ class LeaderMirror(Mirror):
     def needs_read_index(self) -> bool:
         return False
 
-    def _note_pending(self, txn: int, floor: int, keys: Sequence[bytes] | None) -> None:
-        self._pending.add(txn, floor, keys)
+    def _note_pending(
+        self, txn: int, floor: int, keys: Sequence[bytes] | None, footprint: Sequence[bytes] | None
+    ) -> None:
+        self._pending.add(txn, floor, keys, footprint)
 
     def _note_removed(self, txn: int) -> None:
         self._pending.remove(txn)

@@ -6,42 +6,65 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from shardforge.shard.calls.copy_messages import Running
-from shardforge.shard.locks.pending import PendingCommit
+from shardforge.scheduler.yielding import unbroken
+from shardforge.shard.calls.copy_messages import Footprints, Running
+from shardforge.shard.locks.footprint import overlaps
+from shardforge.shard.locks.pending import Pending, PendingCommit
 
 KEYS_MAX: Final = 1_000
 """A commit with more keys does not list them."""
+CROWDED_KEYS: Final = 2_000
+CROWDED_KEYS_MAX: Final = 100
+"""The limit while a shard has more than `CROWDED_KEYS` pending keys, because every reader pays for all the lists."""
 
 
-def running(commit: PendingCommit) -> Running:
-    """What other processes are told of a pending commit."""
-    is_large = commit.spans is not None or len(commit.keys) > KEYS_MAX
-    return commit.txn, commit.floor, None if is_large else commit.sorted_keys()
+def listed_keys(commit: PendingCommit, pending: Pending) -> list[bytes] | None:
+    """Return the keys of a pending commit, or None if other processes are told only its footprint."""
+    count = len(commit.keys)
+    is_large = count > CROWDED_KEYS_MAX and (count > KEYS_MAX or len(pending.by_key) > CROWDED_KEYS)
+    return None if is_large or commit.spans is not None else commit.sorted_keys()
+
+
+def running(commits: Iterable[PendingCommit], pending: Pending) -> tuple[list[Running], Footprints]:
+    """What other processes are told of some pending commits. Nobody else runs meanwhile."""
+    found: list[Running] = []
+    footprints: Footprints = {}
+    for commit in commits:
+        keys = listed_keys(commit, pending)
+        found.append((commit.txn, commit.floor, keys))
+        if keys is None:
+            footprints[commit.txn] = unbroken(commit.footprint)
+    return found, footprints
 
 
 class PendingKeys:
     """The pending commits of one shard, without their values or outcomes."""
 
-    def __init__(self, commits: Iterable[Running]) -> None:
+    def __init__(self, commits: Iterable[Running], footprints: Footprints) -> None:
         self._listed: dict[int, tuple[int, Sequence[bytes]]] = {}
         """The floor and the sorted keys of each commit."""
-        self._large: dict[int, int] = {}
-        """The floor of each commit that hides all keys."""
+        self._large: dict[int, tuple[int, Sequence[bytes] | None]] = {}
+        """The floor and the footprint of each other commit. None stands for all keys."""
         self._counts: dict[bytes, int] = {}
         """How many commits have each key. One that is committed may lie below another."""
         for txn, floor, keys in commits:
-            self.add(txn, floor, keys)
+            self.add(txn, floor, keys, footprints.get(txn))
 
     @property
     def is_empty(self) -> bool:
         """Whether no commit is pending."""
         return not self._listed and not self._large
 
-    def add(self, txn: int, floor: int, keys: Sequence[bytes] | None) -> None:
+    @property
+    def has_large(self) -> bool:
+        """Whether a commit is pending that does not list its keys."""
+        return len(self._large) > 0
+
+    def add(self, txn: int, floor: int, keys: Sequence[bytes] | None, footprint: Sequence[bytes] | None) -> None:
         """Note a pending commit, in place of what was known of it."""
         self.remove(txn)
         if keys is None:
-            self._large[txn] = floor
+            self._large[txn] = floor, footprint
             return
         self._listed[txn] = floor, keys
         counts = self._counts
@@ -70,17 +93,20 @@ class PendingKeys:
 
     def hides(self, key: bytes, timestamp: int) -> bool:
         """Whether a commit on a key may be missing for a reader at a timestamp."""
-        return key in self._counts or self._hides_all(timestamp)
+        return key in self._counts or (self.has_large and self._in_footprint(key, key + b"\x00", timestamp))
 
     def hides_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
         """As `hides`, for any key of a span."""
         for floor, keys in self._listed.values():
             if floor < timestamp and has_key_in(keys, start, end):
                 return True
-        return self._hides_all(timestamp)
+        return self._in_footprint(start, end, timestamp)
 
-    def _hides_all(self, timestamp: int) -> bool:
-        return len(self._large) > 0 and min(self._large.values()) < timestamp
+    def _in_footprint(self, start: bytes, end: bytes, timestamp: int) -> bool:
+        for floor, footprint in self._large.values():
+            if floor < timestamp and (footprint is None or overlaps(footprint, start, end)):
+                return True
+        return False
 
 
 def has_key_in(keys: Sequence[bytes], start: bytes, end: bytes) -> bool:

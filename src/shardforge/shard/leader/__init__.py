@@ -33,6 +33,7 @@ Commits:
     endings          ends a transaction, and frees its locks
     resolution       turns its intents into versions, or removes them
     span_resolution  does the same for intents that are too many to list
+    read_priority    lets reads go before the steps of both
     fragments        sends a large value through the log in parts
     bulk_loads       takes the intents and files of large transactions before COMMIT
     pauses           holds such work back for a split or a merge

@@ -159,10 +159,10 @@ def _large_commit(holder: Holder) -> PendingCommit:
     keys = sorted_keys((holder.streamed or ()) if holder.written is None else ())
     commit = PendingCommit(holder.txn, Timestamp(0), keys, keys if holder.loaded is None else None)
     commit.spans = holder.written
-    if holder.loaded is None:
-        return commit
-    commit.keys = Pile(chain(each(keys), each(holder.loaded)))
-    commit.places = {key[:PLACE_BYTES] for key in each(commit.keys)}
+    if holder.loaded is not None:
+        commit.keys = Pile(chain(each(keys), each(holder.loaded)))
+        commit.places = {key[:PLACE_BYTES] for key in each(commit.keys)}
+    commit.footprint()  # its later users cannot yield
     return commit
 
 

@@ -131,6 +131,7 @@ class Leader(Tenure):
         self.clock = leaders.clock
         self.blocking = leaders.blocking
         self.allocation = leaders.allocation
+        self.priority = leaders.priority
         self.waits = leaders.waits
         self.sql = leaders.sql
         self.counters = leaders.counters
@@ -199,6 +200,7 @@ class Leader(Tenure):
 
     def count(self, key: bytes) -> None:
         """Count a request for a key towards the shard's load."""
+        self.priority.reads += 1
         self.load.count(key)
 
     # ---- calls -----------------------------------------------------------------------------------
@@ -279,6 +281,7 @@ class Leader(Tenure):
 
     def reads_at(self, timestamp: int) -> bool:
         """Whether the engine and the pending commits have every commit up to a timestamp that was allocated."""
+        self.priority.reads += 1
         if timestamp > self._leased:
             if not self.lease.held():
                 return False

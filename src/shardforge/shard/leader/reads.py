@@ -91,6 +91,7 @@ log = logging.getLogger("shardforge.shard")
 def _admit(leader: Leader, timestamp: Timestamp) -> None:
     """Raise unless the shard has all versions from a timestamp on. Whoever has yielded asks again."""
     leader.check()
+    leader.priority.reads += 1
     if timestamp < leader.machine.collected:
         raise too_old()
     if timestamp != INFINITY:
@@ -102,7 +103,8 @@ def read_index(leader: Leader, call: AskReadIndex) -> ReadIndex:
     _admit(leader, call.timestamp)
     leader.replica.group.tell_commits(call.owner)
     commits = [commit for commit in leader.pending.commits.values() if commit.hides_from(call.timestamp)]
-    return ReadIndex(call.timestamp, leader.machine.applied, [running(commit) for commit in commits])
+    listed, footprints = running(commits, leader.pending)
+    return ReadIndex(call.timestamp, leader.machine.applied, listed, footprints)
 
 
 # ---- keys ----------------------------------------------------------------------------------------

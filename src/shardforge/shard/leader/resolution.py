@@ -20,8 +20,6 @@ KEYS_A_STEP = 500
 """Applying so many takes some milliseconds: each is read, removed and written. Each step also costs a sync."""
 BYTES_A_STEP = 2 << 20
 """A step has fewer keys where their values are large."""
-PAUSE_SECONDS = 0.025
-"""After a step beside which a long scan has read the intents. The scan has a client, and shares the thread."""
 
 
 class Resolution:
@@ -40,6 +38,8 @@ class Resolution:
         self._early: set[bytes] = set()
         """The keys that were ordered early: others may have intents on them by now."""
         self._under_way = 0
+        self._reads = leader.priority.reads
+        """The count of reads when the last step was applied."""
 
     def begin(self, *, deferred: bool = True) -> None:
         """Order the first step, with the next command if it may wait for one. For few keys that is all."""
@@ -84,16 +84,22 @@ class Resolution:
                 self._leader.pending.release(commit, keys)
             if step and commit is not None:
                 commit.note_resolved(self._keys, self._at)
-            if step and commit is not None and self._at < len(self._keys) and commit.take_pause():
-                _ = self._leader.tasks.spawn(self._step_after_pause())
-            elif step:
-                self._step(self._leader.propose)
+            if step:
+                self._go_on(commit)
         else:
             self._leader.renew()  # the next tenure finds what is left
         self._end_if_done()
 
-    async def _step_after_pause(self) -> None:
-        await self._leader.clock.sleep(PAUSE_SECONDS)
+    def _go_on(self, commit: PendingCommit | None) -> None:
+        leader = self._leader
+        before, self._reads = self._reads, leader.priority.reads
+        if self._at < len(self._keys) and leader.priority.is_due(commit, before):
+            _ = leader.tasks.spawn(self._step_after_pause(commit))
+        else:
+            self._step(leader.propose)
+
+    async def _step_after_pause(self, commit: PendingCommit | None) -> None:
+        await self._leader.priority.pause(self._txn, commit)
         self._step(self._leader.propose)
         self._end_if_done()
 

@@ -23,6 +23,7 @@ from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
 from shardforge.shard.leader.leader import CommitListener, Leader
 from shardforge.shard.leader.orphans import TICK_SECONDS, Orphans
+from shardforge.shard.leader.read_priority import ReadPriority
 from shardforge.shard.leader.reclaim import begin_tenure
 from shardforge.shard.locks.waits import LockWaits
 from shardforge.shard.oracle.authority import Authority
@@ -76,6 +77,7 @@ class Leaders:
         self.led: dict[ShardId, Leader] = {}
         self.listeners: list[CommitListener] = []
         self.allocation = Allocation(oracle, self.host.turns)
+        self.priority = ReadPriority(clock)
         self.waits = LockWaits()
         self.garbage = GarbageCollector(self.led, oracle, clock, retention_us, self.host.lacks_space)
         self.counters = TenureCounters()

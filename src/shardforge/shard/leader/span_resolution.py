@@ -36,6 +36,9 @@ class SpanResolution:
         self._under_way: dict[asyncio.Future[None], list[bytes]] = {}
         self._ordered: set[bytes] = set()
         """The keys that are ordered, and whose intents the present step may still have seen."""
+        self._reads = leader.priority.reads
+        self._unpaused = 0
+        """The keys that were resolved since `_reads` was counted."""
 
     def begin(self) -> None:
         """Go on in a task of the tenure."""
@@ -57,13 +60,22 @@ class SpanResolution:
 
     async def _step(self) -> None:
         self._ordered = {key for keys in self._under_way.values() for key in keys}
-        keys, reached = await run_preemptible(self._first_keys, *self._spans.bounds[0])
+        start, end = self._spans.bounds[0]
+        keys, reached = await run_preemptible(self._first_keys, start, end)
         self._order(keys)
         await (asyncio.wait(list(self._under_way)) if self._under_way else yield_now())
         self._leader.check()
         self._spans.drop_below(reached)
-        if self._commit is not None and self._spans.bounds and self._commit.take_pause():
-            await self._leader.clock.sleep(resolution.PAUSE_SECONDS)
+        await self._let_reads_pass(resolution.KEYS_A_STEP if reached < end else len(keys))
+
+    async def _let_reads_pass(self, count: int) -> None:
+        """Small spans make short steps, so several of those share a pause."""
+        priority = self._leader.priority
+        self._unpaused += count
+        if 2 * self._unpaused >= resolution.KEYS_A_STEP and self._spans.bounds:
+            before, self._reads, self._unpaused = self._reads, priority.reads, 0
+            if priority.is_due(self._commit, before):
+                await priority.pause(self._txn, self._commit)
 
     def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
         """The keys of its first intents in a span, and the bound up to which these are all. It yields."""

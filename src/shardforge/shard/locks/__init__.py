@@ -3,6 +3,7 @@
     queue       the holders and waiters of one lock
     locks       row locks in PostgreSQL's four strengths
     key_spans   a bounded number of spans that stand for any number of keys
+    footprint   the few spans that other processes are told in place of a large commit's keys
     pending     the commits that have begun, and are not yet in the engine
     waits       all waits for locks on one node
     deadlock    finds the cycles among those waits

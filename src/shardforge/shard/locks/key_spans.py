@@ -49,8 +49,12 @@ class KeySpans:
             bounds[low:high] = [
                 (min(start, bounds[low][0]), max(end, bounds[high - 1][1])) if low < high else (start, end)
             ]
-        if len(bounds) > SPANS_MAX:
-            self.bounds = _halved(bounds)
+        self.coarsen(SPANS_MAX)
+
+    def coarsen(self, count: int) -> None:
+        """Join the nearest spans until at most `count` are left."""
+        while len(self.bounds) > count:
+            self.bounds = _halved(self.bounds)
 
     def covers(self, key: bytes) -> bool:
         """Whether the key lies in one of the spans."""
@@ -89,8 +93,13 @@ def bounds_of(keys: Sequence[bytes]) -> list[Bounds]:
     while at < len(keys):
         first = keys[at]
         at = bisect_right(keys, first[:PLACE_BYTES], at, key=_PLACE)
-        found.append((first[:BOUND_BYTES], prefix_end(keys[at - 1][:BOUND_BYTES])))
+        found.append(bounds_around(first, keys[at - 1]))
     return found
+
+
+def bounds_around(first: bytes, last: bytes) -> Bounds:
+    """Return a span with short bounds that has two keys, and all that begin with them."""
+    return first[:BOUND_BYTES], prefix_end(last[:BOUND_BYTES])
 
 
 def _gap(end: bytes, start: bytes) -> int:

@@ -26,7 +26,9 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 
 from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler import chunks
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.shard.locks.footprint import footprint_of
 from shardforge.shard.locks.key_spans import KeySpans
 
 _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
@@ -76,6 +78,7 @@ class PendingCommit:
         self.is_scanned = False
         """Whether a long scan has read its intents since the last step of their resolution."""
         self._sorted = ordered
+        self._footprint: list[bytes] | None = None
         self._resolved = 0
         """The engine holds the outcome of this many of the sorted keys, from the first on."""
         self._waiters: list[Callable[[], None]] = []
@@ -149,10 +152,12 @@ class PendingCommit:
         if keys is self._sorted:
             self._resolved = min(count, len(keys))
 
-    def take_pause(self) -> bool:
-        """Whether the resolution should let a scan run before its next step. A writer that waits goes first."""
-        scanned, self.is_scanned = self.is_scanned, False
-        return scanned and not self.is_awaited
+    def footprint(self) -> list[bytes]:
+        """The spans that other processes are told in place of its keys. The first call computes them, and yields."""
+        if self._footprint is None:
+            keys = chunks.sorted_keys(self.places) if self.places else self.sorted_keys()
+            self._footprint = footprint_of(keys, () if self.spans is None else self.spans.bounds)
+        return self._footprint
 
     def sorted_keys(self) -> list[bytes]:
         """The keys in order; sorted when first asked for."""
@@ -272,6 +277,7 @@ class Pending:
     def widen(self, commit: PendingCommit, keys: list[bytes]) -> None:
         """Add further keys to a pending commit. No other undecided commit may have them."""
         commit.keys = commit.intents = commit._sorted = sorted([*commit.keys, *keys])
+        commit._footprint = None
         self.extend(commit, keys)
         if self.watcher is not None:
             self.watcher.prewritten(commit)

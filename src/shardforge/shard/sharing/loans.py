@@ -13,12 +13,13 @@ from shardforge.ids import ShardId, TxnId
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Tasks
+from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.calls.copy_messages import Lent
-from shardforge.shard.copies.boards import PREWRITTEN, REMOVED, WRITING, Board, Page
-from shardforge.shard.copies.pending_keys import running
+from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, Board, Page
+from shardforge.shard.copies.pending_keys import listed_keys, running
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders
-from shardforge.shard.locks.pending import PendingCommit, PendingWatcher
+from shardforge.shard.locks.pending import Pending, PendingCommit, PendingWatcher
 from shardforge.shard.replica.machine import WriteWatcher
 from shardforge.shard.replica.replica import Replica
 
@@ -49,7 +50,7 @@ class Loan:
         board.post_written(replica.machine.applied)
         replica.machine.watcher = _Writes(self)
         if leader is not None:
-            leader.pending.watcher = _Commits(self)
+            leader.pending.watcher = _Commits(self, leader.pending)
             leader.lease.watch(board.post_lease)
 
     def end(self) -> None:
@@ -80,12 +81,14 @@ class _Writes(WriteWatcher):
 
 
 class _Commits(PendingWatcher):
-    def __init__(self, loan: Loan) -> None:
+    def __init__(self, loan: Loan, pending: Pending) -> None:
         self._loan = loan
+        self._pending = pending
 
     def prewritten(self, commit: PendingCommit) -> None:
-        txn, floor, keys = running(commit)
-        self._loan.board.post(PREWRITTEN, txn, floor, keys)
+        board, keys = self._loan.board, listed_keys(commit, self._pending)
+        if keys is None or not board.try_post(PREWRITTEN, commit.txn, commit.floor, keys):
+            board.post(PREWRITTEN_MANY, commit.txn, commit.floor, unbroken(commit.footprint))
 
     def removed(self, txn: TxnId) -> None:
         self._loan.board.post(REMOVED, txn, 0, None)
@@ -142,8 +145,8 @@ class Loans:
             loan.is_flushed = True
         if loan.is_over or machine.writing_in_steps:
             raise _refusal(shard)
-        commits = [] if leader is None else [running(commit) for commit in leader.pending.commits.values()]
-        return Lent(loan.name, loan.number, loan.board.generation, loan.board.end, machine.applied, commits)
+        commits, footprints = ([], {}) if leader is None else running(leader.pending.commits.values(), leader.pending)
+        return Lent(loan.name, loan.number, loan.board.generation, loan.board.end, machine.applied, commits, footprints)
 
     def _loan_of(self, replica: Replica, leader: Leader | None) -> Loan:
         """Return the replica's loan. Begin one unless the present one will do. Raises StorageError."""

@@ -1,0 +1,58 @@
+"""A *footprint* is a few spans that stand for the keys of a large commit, in a form that is read as it is sent. PURE.
+
+It is a sorted list with the start and the end of each span. The buckets of hashed tables are left out of it, so one
+span serves an index in all its buckets.
+Invariant: a footprint covers every key of its commit. It may cover others too.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from shardforge.ids import Bounds
+from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.locks.key_spans import KEYS_A_STEP, KeySpans, bounds_around, bounds_of
+
+SPANS_MAX: Final = 256
+
+_HASHED: Final = b"h"
+"""The keys below this prefix have a shard key (see `keys`)."""
+_HASHED_END: Final = b"i"
+_BUCKET_END: Final = 3
+
+
+def footprint_of(keys: Sequence[bytes], spans: Iterable[Bounds]) -> list[bytes]:
+    """Return the footprint of all that begins with one of some sorted keys, or lies in some spans. It yields."""
+    found = KeySpans()
+    found.widen([_without_bucket(start, end) for start, end in spans])
+    for some in _spans_of(keys):
+        found.widen([_without_bucket(start, end) for start, end in some])
+        yield_point()
+    found.coarsen(SPANS_MAX)
+    return [bound for span in found.bounds for bound in span]
+
+
+def _spans_of(keys: Sequence[bytes]) -> Iterator[list[Bounds]]:
+    """Each row may have a shard key of its own. A span for each would take long, so runs of such keys share one."""
+    count = bisect_left(keys, _HASHED)
+    run = count // SPANS_MAX + 1
+    yield [bounds_around(keys[at], keys[min(at + run, count) - 1]) for at in range(0, count, run)]
+    for at in range(count, len(keys), KEYS_A_STEP):
+        yield bounds_of(keys[at : at + KEYS_A_STEP])
+
+
+def _without_bucket(start: bytes, end: bytes) -> Bounds:
+    if end <= _HASHED or start >= _HASHED_END:
+        return start, end
+    if start[:_BUCKET_END] == end[:_BUCKET_END]:
+        return _HASHED + start[_BUCKET_END:], _HASHED + end[_BUCKET_END:]
+    return min(start, _HASHED), max(end, _HASHED_END)
+
+
+def overlaps(footprint: Sequence[bytes], start: bytes, end: bytes) -> bool:
+    """Whether a footprint covers a key of a span."""
+    low, high = _without_bucket(start, end)
+    at = bisect_right(footprint, low)
+    return at % 2 == 1 or (at < len(footprint) and footprint[at] < high)
