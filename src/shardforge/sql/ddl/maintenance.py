@@ -43,6 +43,8 @@ class Target(NamedTuple):
     columns: Sequence[str]
     """The columns that get new statistics. If it is empty, all do."""
     skips_locked: bool
+    is_named: bool
+    """Whether the statement names it, and so warns when it is skipped."""
 
 
 def command_tag(node: Node) -> str:
@@ -73,12 +75,14 @@ def targets(ddl: Ddl, node: Node) -> list[Target]:
             raise QueryError(f"ONLY_DATABASE_STATS cannot be specified with {others}", "0A000")
         return []
     tables: list[Table] = []
+    named: set[int] = set()
     columns: dict[int, Sequence[str]] = {}
     for item in node.get("rels", []):
         relation = item["VacuumRelation"]
         if isinstance(find(ddl, relation["relation"]), VirtualTable):
             continue
         table = find_table(ddl, relation["relation"])
+        named.add(table.id)
         names = strings(relation.get("va_cols", []))
         if names and is_vacuum and "analyze" not in given:
             raise QueryError("ANALYZE option must be specified when a column list is provided", "0A000")
@@ -95,7 +99,7 @@ def targets(ddl: Ddl, node: Node) -> list[Target]:
     allowed = list(maintainable(ddl, tables, word))
     if is_vacuum and "analyze" not in given:
         return []
-    return [Target(table, columns.get(table.id, ()), "skip_locked" in given) for table in allowed]
+    return [Target(table, columns.get(table.id, ()), "skip_locked" in given, table.id in named) for table in allowed]
 
 
 def _check_options(options: list[Node], given: set[str]) -> None:
@@ -131,7 +135,7 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
 
 async def analyze(ddl: Ddl, node: Node, target: Target) -> None:
     """Lock one of the statement's tables, and store new statistics of it."""
-    locked = await _locked(ddl, target.table, command_tag(node), skips=target.skips_locked, named="rels" in node)
+    locked = await _locked(ddl, target.table, command_tag(node), skips=target.skips_locked, named=target.is_named)
     if locked is None:
         return
     transaction, renewer = ddl.transaction, ddl.ctx.renewer

@@ -151,6 +151,7 @@ async def test_analyze_holds_no_table_while_it_waits_for_the_next(statement):
         await each_of(holder, "DROP TABLE two", "COMMIT")
         await analysis
         assert await run(session, COUNTED) == [(1,)]
+        assert warnings(session) == []
 
 
 async def test_analyze_commits_nothing_inside_a_block_or_a_routine():
