@@ -23,8 +23,8 @@ from shardforge.config import Config, join_address
 from shardforge.config.values import is_wildcard
 from shardforge.node import Node
 from shardforge.node.memory import is_busy
-from shardforge.scheduler import yielding
-from shardforge.scheduler.heap import keep_trimmed
+from shardforge.scheduler import metering, yielding
+from shardforge.scheduler.heap import keep_trimmed, resident_bytes
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.functions.registry import load_in_steps
@@ -71,6 +71,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     warned = asyncio.create_task(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
     assert node.lifecycle is not None, "started"
     budget = node.lifecycle.budget
+    metering.use(metering.Meter(budget, resident_bytes))
     trimmed = asyncio.create_task(keep_trimmed(budget.limit, partial(is_busy, budget)), name="heap")
     searched = asyncio.create_task(keep_frozen_garbage_small([node], partial(is_busy, budget)), name="frozen garbage")
     if node.machine is None:

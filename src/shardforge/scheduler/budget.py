@@ -11,10 +11,15 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
+from shardforge.errors import QueryError
 from shardforge.scheduler.waiting import Signal
 
 LEAST_PART: Final = 8
 """Statements may have an eighth of the limit whatever the others hold, so that none of those can stop them all."""
+STEP_BYTES: Final = 1 << 20
+"""The budget hears of memory in such steps, so it hears nothing of a small statement."""
+WAIT_SECONDS: Final = 10.0
+"""A statement waits this long for others to give memory back."""
 LASTING: Final = ("program", "caches", "vectors")
 """These users keep their memory whoever else needs it."""
 
@@ -28,6 +33,8 @@ class Budget:
         """The bytes that each of the other users holds or has reserved, by its name in the metrics."""
         self.statements = 0
         """The bytes of all statements and cursors."""
+        self.measured_room = sys.maxsize
+        """The bytes that the process really has left, while `metering` watches statements. No account counts values."""
         self.given_back = Signal()
 
     @property
@@ -38,7 +45,7 @@ class Budget:
     @property
     def room(self) -> int:
         """The bytes that statements may still take."""
-        return max(self.free, self.limit // LEAST_PART - self.statements)
+        return max(min(self.free, self.measured_room), self.limit // LEAST_PART - self.statements)
 
     def room_beside_statements(self, used: int) -> int:
         """The bytes that a user who has `used` should take at most. Statements give way to it, down to their eighth."""
@@ -50,6 +57,15 @@ class Budget:
         """The bytes that the lasting users and the statements' eighth leave."""
         lasting = sum([self.users[name]() for name in LASTING if name in self.users])
         return self.limit - self.limit // LEAST_PART - lasting
+
+    def refusal(self) -> QueryError:
+        """The error of a statement for which there is no room."""
+        return QueryError(
+            "out of memory",
+            "53200",
+            detail=f"The {self.limit} bytes of cluster.memory have no room for the statement.",
+            hint="Run fewer large statements at once, or give the node more memory.",
+        )
 
     def usage(self) -> dict[str, int]:
         """The bytes of every user."""

@@ -8,7 +8,6 @@ import os
 import re
 from collections.abc import Callable
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 LOOK_SECONDS: Final = 3.0
@@ -59,10 +58,16 @@ def _mallopt() -> Callable[[int, int], int] | None:
 def resident_bytes() -> int:
     """This process's memory that belongs to no file; 0 where the system does not tell."""
     try:
-        _, resident, shared, *_ = Path("/proc/self/statm").read_text(encoding="ascii").split()
+        _, resident, shared, *_ = os.pread(_sizes_file(os.getpid()), 128, 0).split()
     except OSError:
         return 0
     return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
+
+
+@cache
+def _sizes_file(_process: int) -> int:
+    """The file stays open, because statements read it at every step. A fork opens its own."""
+    return os.open("/proc/self/statm", os.O_RDONLY)
 
 
 class Trims:

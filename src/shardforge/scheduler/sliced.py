@@ -15,8 +15,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import itemgetter, methodcaller
+from sys import getsizeof
 from typing import Any, Final
 
+from shardforge.scheduler.metering import make_room
 from shardforge.scheduler.yielding import each, on_thread, yield_point
 
 PIECE: Final = 1 << 20
@@ -27,11 +29,16 @@ STRETCH: Final = 1 << 13
 """This many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
 TEXTS: Final = 10_000
 """This many short texts are joined at once."""
+_WIDE_HEADER_BYTES: Final = getsizeof(chr(256)) - 4
 
 
 def joined(pieces: Sequence[bytes]) -> bytes:
     """The pieces as one."""
-    return on_thread(b"".join, pieces) if sum(map(len, pieces)) > PIECE else b"".join(pieces)
+    size = sum(map(len, pieces))
+    if size <= PIECE:
+        return b"".join(pieces)
+    make_room(size, for_thread=True)
+    return on_thread(b"".join, pieces)
 
 
 def divided(pieces: Sequence[bytes], size: int) -> tuple[list[bytes], list[bytes]]:
@@ -86,11 +93,30 @@ def slices(data: Any, size: int) -> Iterator[Any]:
 
 
 def grown(pieces: Iterable[str]) -> str:
-    """`"".join(pieces)`, for an iterator that yields. Each piece is freed as soon as it is added."""
+    """`"".join(pieces)`, for an iterator that yields. Each piece is freed as soon as it is added.
+
+    A long text grows only while there is room for a copy of it, which most uses of it make in one call.
+    """
     found = ""
+    width, checked = 1, 0
     for piece in pieces:
+        length = len(found) + len(piece)
+        if length > PIECE:
+            if not checked:
+                width = _width(found)
+            width = max(width, _width(piece))
+            if length * width > checked + PIECE:
+                checked = length * width
+                make_room(checked)
         found += piece  # compiled, this is in place only where both are declared to be texts
     return found
+
+
+def _width(text: str) -> int:
+    """About the bytes of each character. Python stores all characters of a text as wide as its widest."""
+    if text.isascii():
+        return 1
+    return min((getsizeof(text) - _WIDE_HEADER_BYTES) // (len(text) + 1), 4)
 
 
 def changed(text: str, change: Callable[[str], str]) -> str:

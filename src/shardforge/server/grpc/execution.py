@@ -22,6 +22,7 @@ from shardforge.errors import (
 )
 from shardforge.scheduler import sliced, yielding
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.metering import metered
 from shardforge.scheduler.yielding import yield_now
 from shardforge.server.authentication import Attempt
 from shardforge.server.calls import Call
@@ -342,7 +343,7 @@ class _Run:
         if milliseconds:
             timer = asyncio.get_running_loop().call_later(milliseconds / 1000, self._time_out)
         try:
-            return await work()
+            return await (metered(work()) if interruptible else work())
         except RecursionError:
             raise await self._failed(too_deep()) from None
         except MemoryError:

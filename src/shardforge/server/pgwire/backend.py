@@ -130,6 +130,7 @@ def data_rows(
                 pieces.append(data)
         pieces[place] = size.to_bytes(4, "big")  # known only now
         total += size + 1
+        cells += size >> 10  # a kilobyte takes as long as a cell
     return total
 
 

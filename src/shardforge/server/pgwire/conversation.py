@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.metering import metered
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.lock_wait_log import log_deadlock
@@ -398,11 +399,11 @@ class Conversation:
         try:
             failure: DatabaseError | None = None
             try:
-                await statement
+                await metered(statement)
             except DatabaseError as refusal:
                 failure = refusal
             if failure is not None:
-                await repeated(self.session, failure, partial(self._take_back, kind), self._again(kind))
+                await metered(repeated(self.session, failure, partial(self._take_back, kind), self._again(kind)))
         except asyncio.CancelledError:
             if connection.terminated is not None and connection.terminated is connection.cancel_reason:
                 raise

@@ -13,6 +13,7 @@ from shardforge.backup.cluster import backups_in
 from shardforge.cluster.status import for_anybody, without_row_keys
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.metering import metered
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.server.calls import Call
 from shardforge.server.grpc.gateway import Cluster
@@ -145,7 +146,7 @@ class Views:
                 call.end()
 
             try:
-                return await followed_by(preemptible(_awaited(work(session))), end)
+                return await followed_by(metered(preemptible(_awaited(work(session)))), end)
             except asyncio.CancelledError:
                 if call.reason is None:
                     raise

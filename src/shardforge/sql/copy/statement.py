@@ -199,7 +199,7 @@ class _TextOut(_Out):
         async for rows in self.batches():
             texts = [(_texts(part, outputs), len(part)) for part in parts(unpacked(rows)) if part]
             try:
-                lines = "".join([_lines(columns, count, write, self._form) for columns, count in texts])
+                lines = sliced.grown(_lines(columns, count, write, self._form) for columns, count in texts)
             except LargeFieldError:
                 for columns, _ in texts:
                     for fields in zip(*columns, strict=True):

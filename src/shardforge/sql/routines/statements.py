@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.metering import RefusedError
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
@@ -134,6 +135,10 @@ async def _attempt(frame: Frame, body: syntax.Body) -> tuple[Signal, DatabaseErr
         return None, error
     except RecursionError:
         return None, too_deep()
+    except RefusedError as refusal:
+        if not refusal.may_be_handled:
+            raise
+        return None, refusal.handled()
 
 
 def _handler(statement: syntax.Block, state: str) -> syntax.Handler | None:

@@ -7,17 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.budget import Budget
+from shardforge.scheduler.budget import STEP_BYTES, WAIT_SECONDS, Budget
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Spill, SpillFile
-
-STEP_BYTES: Final = 1 << 20
-"""The budget hears of memory in such steps, so it hears nothing of a small statement."""
-WAIT_SECONDS: Final = 10.0
 
 
 class Allowance:
@@ -70,12 +66,7 @@ class Allowance:
         if may_wait():
             wait_here(self._wait_for_others())
         if self.budget.room < 0:
-            raise QueryError(
-                "out of memory",
-                "53200",
-                detail=f"The {self.budget.limit} bytes of cluster.memory have no room for the statement.",
-                hint="Run fewer large statements at once, or give the node more memory.",
-            )
+            raise self.budget.refusal()
 
     async def _wait_for_others(self) -> None:
         budget, loop = self.budget, asyncio.get_running_loop()
