@@ -31,6 +31,7 @@ OTHERS = (
     "SELECT length(replace(repeat('v', 25000), 'v', repeat('w', 25000)))",
     "SELECT length(array_to_string(array_fill(repeat('v', 10000), ARRAY[60000]), ''))",
     "SELECT cardinality(string_to_array(repeat('vw ', 10000000), ' '))",
+    "SELECT cardinality(array_fill('v'::text, ARRAY[60])::char(10000000)[])",
     "SELECT v FROM repeat('v', 900000) v, generate_series(1, 700)",
     "WITH RECURSIVE r (n, v) AS (SELECT 0, 'v' UNION ALL SELECT n + 1, v || v FROM r WHERE n < 29)"
     " SELECT max(length(v)) FROM r",

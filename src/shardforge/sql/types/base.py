@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias
 
 from shardforge.errors import QueryError, abridged
+from shardforge.scheduler.metering import make_room
+from shardforge.scheduler.sliced import PIECE
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION
 
 
@@ -103,6 +105,18 @@ class Codec:
 def plain(function: Callable[..., Any]) -> Callable[[TypeSettings], Callable[..., Any]]:
     """`function` for every session: it depends on no setting."""
     return lambda _settings: function
+
+
+def padding(coerce: Coercion, length: int) -> Coercion:
+    """A coercion that pads to `length` characters. Where these are many, it asks for their memory first."""
+    if length <= PIECE:
+        return coerce
+
+    def coerce_with_room(value: Any) -> Any:
+        make_room(length)
+        return coerce(value)
+
+    return coerce_with_room
 
 
 def reported_version(settings: TypeSettings) -> int:

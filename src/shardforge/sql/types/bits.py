@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import SMALL
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, plain
+from shardforge.sql.types.base import Codec, Coercion, bad_binary, cut_short, padding, plain
 from shardforge.sql.types.strings import length_typmod_in, same
 
 LENGTH_MAX = 83_886_080
@@ -77,7 +77,7 @@ def bit_coercion(length: int, explicit: bool) -> Coercion:
             raise QueryError(f"bit string length {len(value)} does not match type bit({length})", "22026")
         return value[:length].ljust(length, "0")
 
-    return coerce
+    return padding(coerce, length)
 
 
 def varbit_coercion(length: int, explicit: bool) -> Coercion:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Coercion, Receive, TypeSettings, plain, unpacker
+from shardforge.sql.types.base import Codec, Coercion, Receive, TypeSettings, padding, plain, unpacker
 from shardforge.sql.types.encodings import text_receiver, text_sender
 
 NAME_LENGTH_MAX = 63
@@ -79,7 +79,7 @@ def bpchar_coercion(typmod: int, explicit: bool) -> Coercion:
             raise _too_long("character", length)
         return value[:length]
 
-    return coerce
+    return padding(coerce, length)
 
 
 def bpchar_sort_key(value: str) -> str:
