@@ -30,13 +30,13 @@ async def lock_portion(
     are_entries: bool,
     result: list[Locked],
 ) -> bool:
-    """Lock the next `KEYS_A_CALL` keys that `result` lacks, and append them to it. False: a new key is taken.
+    """Lock the next `KEYS_A_CALL` keys that `result` lacks, and append them to it. False: the policy stops here.
 
     When a key's leader is remote, the keys after it are asked for in the same round trip, ahead of their turn.
     """
     start = len(result)
     keys = wanted[start : start + KEYS_A_CALL]
-    may_be_run = not are_entries and (policy is WaitPolicy.BLOCK or policy is WaitPolicy.FOUND)
+    may_be_run = not are_entries and policy in (WaitPolicy.BLOCK, WaitPolicy.FOUND, WaitPolicy.REQUIRED)
     if may_be_run and (together := try_lock_rows(transaction, keys, strength)) is not None:
         result += together
         return True
@@ -59,7 +59,7 @@ async def lock_portion(
         else:
             locked = await _lock_as_wished(transaction, key, strength, policy, wish)
         result.append(locked)
-        if policy is WaitPolicy.NEW and locked.value is not None:
+        if policy is (WaitPolicy.REQUIRED if locked.value is None else WaitPolicy.NEW):
             return False
     return True
 

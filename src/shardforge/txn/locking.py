@@ -29,6 +29,7 @@ _WAIT_POLICIES: Final = {
     WaitPolicy.NEW: LockWaitPolicy.UNLESS_STAYING,
     WaitPolicy.EXISTING: LockWaitPolicy.FOR_ROW,
     WaitPolicy.FOUND: LockWaitPolicy.FOR_ROW,
+    WaitPolicy.REQUIRED: LockWaitPolicy.FOR_ROW,
 }
 
 
@@ -52,7 +53,7 @@ def may_write(transaction: Transaction, key: bytes, strength: LockStrength) -> b
 
 
 def _needs_row(policy: WaitPolicy) -> bool:
-    return policy is WaitPolicy.EXISTING or policy is WaitPolicy.FOUND
+    return policy is WaitPolicy.EXISTING or policy is WaitPolicy.FOUND or policy is WaitPolicy.REQUIRED
 
 
 def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:

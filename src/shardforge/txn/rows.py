@@ -35,6 +35,8 @@ class WaitPolicy(enum.Enum):
     """Like FOUND, for a change by key. Above READ COMMITTED, the snapshot says whether there is a row."""
     FOUND = "found"
     """Like BLOCK, but a key without a row is neither locked nor waited for."""
+    REQUIRED = "required"
+    """Like FOUND, but no key is locked after one without a row."""
 
 
 class Locked:

@@ -290,7 +290,7 @@ class Transaction(Reader):
         """Lock the rows, in the order given, and return their newest values.
 
         With `are_entries` the keys are unique entries, and the rows that they name are locked (`entry_locks`).
-        Under the policy NEW, the result ends with the first key that is taken.
+        The result ends early with a NEW key that is taken, or a REQUIRED one that is vacant.
         Raises 55P03 (NOWAIT, or the lock timeout), 40P01 (chosen as a deadlock's victim), and 40001 when a
         row changed after the snapshot of a REPEATABLE READ or SERIALIZABLE transaction.
         """

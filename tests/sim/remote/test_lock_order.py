@@ -65,6 +65,11 @@ SCRIPTS: dict[str, tuple[list[str], str, str]] = {
         "post",
         "",
     ),
+    "a missing parent is reported before a later one is waited for": (
+        [f"A: {HOLD}", "B: INSERT INTO post VALUES (1, 3), (2, 1) -> 23503"],
+        "post",
+        "",
+    ),
     "an upsert inserts after a rename": (overtaken(COUNT, UPSERT, RENAME), "member", "(1,eve,1) (2,bob,0) (3,ann,0)"),
     "an upsert inserts after a deletion": (
         overtaken(HOLD, UPSERT, "DELETE FROM member WHERE id = 1"),

@@ -191,14 +191,18 @@ class _Reference:
                 await self._refuse(values, wanted[values], run)
             elif not is_kept(run.transaction, key):
                 found.append((values, key))
-        keys, are_entries = Pile(key for _, key in each(found)), not self._keys.primary
-        held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, WaitPolicy.FOUND, are_entries=are_entries)
         present: list[Values] = []
-        for (values, _), lock in zip(each(found), held, strict=True):
-            if lock.value is None:
-                await self._refuse(values, wanted[values], run)
-            else:
-                present.append(values)
+        # The first missing row nearly always ends the statement, so no later one is waited for until that is known.
+        for policy in (WaitPolicy.REQUIRED, WaitPolicy.FOUND):
+            keys = Pile(key for _, key in each(found))
+            held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=not self._keys.primary)
+            for (values, _), lock in zip(each(found), held, strict=False):
+                if lock.value is None:
+                    await self._refuse(values, wanted[values], run)
+                else:
+                    present.append(values)
+            if not (found := found[len(held) :]):
+                break
         return present
 
     def _try_lock(self, values: Values, run: Run) -> bool:
