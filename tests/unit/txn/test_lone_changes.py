@@ -115,7 +115,7 @@ async def test_a_change_waits_for_its_row_only_if_its_sender_can_withdraw_it(sto
 
 
 @given_by(on_store)
-async def test_a_change_keeps_its_row_while_it_waits_for_a_stronger_lock(store: LoneStore) -> None:
+async def test_a_change_gives_its_row_back_while_it_waits_for_a_stronger_lock(store: LoneStore) -> None:
     def changes_a_unique_column(draft: Draft) -> bytes:
         value = append(draft)
         draft.lock(draft.key, LockStrength.UPDATE)
@@ -127,10 +127,10 @@ async def test_a_change_keeps_its_row_while_it_waits_for_a_stronger_lock(store: 
     await second.lock([A], LockStrength.KEY_SHARE, WaitPolicy.BLOCK)
     sent = [send(store, A, change, began_us=1) for change in (changes_a_unique_column, append)]
     await first.rollback()
-    await send(store, B)
-    assert not any(one.done() for one in sent)
+    assert (await sent[1]).result == b"xx"
+    assert not sent[0].done()
     await second.rollback()
-    assert [one.result for one in await asyncio.gather(*sent)] == [b"xx", b"xxx"]
+    assert (await sent[0]).result == b"xxx"
 
 
 @given_by(on_store)
