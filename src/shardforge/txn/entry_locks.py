@@ -29,6 +29,8 @@ async def follow_entry(
     """
     if holds(transaction, row, strength):
         return True
+    if row in transaction.writes.values and row not in transaction.locks:  # it has a new row number, or a span holds it
+        return True
     locked = try_lock_row(transaction, row, strength, WaitPolicy.BLOCK)
     if locked is None:
         is_own = entry in await transaction.changed_among([entry])  # the lock of a written key has to stay

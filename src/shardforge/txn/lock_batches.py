@@ -46,7 +46,7 @@ async def lock_portion(
         try_fetch(transaction.coordinator.router, keys)
     own: dict[bytes, bytes | None] = {}
     if transaction.streamed is not None:
-        own = await _locked_intents(transaction, keys, strength)
+        own = await locked_intents(transaction, keys, strength)
     for place, key in enumerate(each(keys), start):
         saves_calls = place < len(wanted) - 1 or locks.has_ahead or not is_plain
         if saves_calls and remote_wish(transaction, key, wish) is not None:
@@ -91,7 +91,7 @@ async def _lock_as_wished(
             return locked
 
 
-async def _locked_intents(
+async def locked_intents(
     transaction: Transaction, keys: Sequence[bytes], strength: LockStrength
 ) -> dict[bytes, bytes | None]:
     """Return the values of the transaction's intents on those keys that are locked strongly enough already."""

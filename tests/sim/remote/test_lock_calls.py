@@ -16,7 +16,7 @@ from shardforge.shard.calls.messages import LockRow, Unlock
 from shardforge.shard.leader import locking
 from shardforge.txn.row_locks import RowLocks
 from tests.sim.remote.mutants import noticing
-from tests.sim.scenes import Cluster, SceneClient, run_scene
+from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
 SCHEMA = (
     "CREATE TABLE parent (id int PRIMARY KEY, name text UNIQUE, n int DEFAULT 0)",
@@ -104,6 +104,53 @@ async def rows_that_are_held_take_no_call(cluster: Cluster) -> None:
     again += ["INSERT INTO parent VALUES (4), (5), (1) ON CONFLICT (id) DO UPDATE SET n = parent.n + 1"]
     assert await calls(cluster, far.run(*again)) == []
     assert await far.value("SELECT sum(n) FROM parent") == 6
+
+
+RENAME_ALL = "UPDATE parent SET name = reverse(name) WHERE id > 2"
+
+
+def test_rows_that_were_given_back_are_taken_again_together() -> None:
+    async def scene(cluster: Cluster) -> None:
+        near, far = await clients(cluster)
+        await near.run("BEGIN", "SELECT FROM parent FOR KEY SHARE")
+        rename = far.start(RENAME_ALL)
+        await until(lambda: cluster[1].instance.store.coordinator.waits)
+        assert len(await calls(cluster, asyncio.gather(near.run("COMMIT"), rename))) < 5
+        assert rename.result() == "ok"
+
+    run_scene(scene, shards=1)
+
+
+def test_an_upsert_locks_the_transactions_own_numbered_rows_together() -> None:
+    async def scene(cluster: Cluster) -> None:
+        _, far = await clients(cluster)
+        upsert = "INSERT INTO tag SELECT generate_series(1, 40), 0 ON CONFLICT (name) DO UPDATE SET n = 1"
+        await far.run(upsert)
+        assert await calls(cluster, far.run(upsert)) == [LockEach]
+
+    run_scene(scene, shards=1)
+
+
+def test_a_rename_takes_no_call_for_streamed_keys_that_it_holds() -> None:
+    async def scene(cluster: Cluster) -> None:
+        _, far = await clients(cluster)
+        cluster[2].instance.store.coordinator.memory.stream_size = 500
+        await far.run(RENAME_ALL)
+        assert await calls(cluster, far.run(RENAME_ALL)) == []
+        assert await far.outcome("UPDATE parent SET name = 'n4' WHERE id + 0 = 3") == "23505"
+
+    run_scene(scene, shards=1)
+
+
+def test_a_rename_under_spans_does_not_ask_for_all_entries_at_each_row() -> None:
+    async def scene(cluster: Cluster) -> None:
+        _, far = await clients(cluster)
+        memory = cluster[2].instance.store.coordinator.memory
+        memory.stream_size, memory._locks_max = 500, 20
+        await far.run("UPDATE parent SET n = 1")
+        assert (await calls(cluster, far.run(RENAME_ALL))).count(LockEach) < 5
+
+    run_scene(scene, shards=1)
 
 
 async def a_series_makes_two_calls_at_most(cluster: Cluster) -> None:

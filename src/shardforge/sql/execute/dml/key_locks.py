@@ -12,10 +12,12 @@ from itertools import dropwhile
 from typing import NamedTuple, TypeAlias
 
 from shardforge.scheduler.yielding import each
+from shardforge.shard.calls.lock_messages import PLAIN
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
-from shardforge.txn.locking import lock_in_turn, set_back, try_lock_row
+from shardforge.txn.lock_batches import locked_intents
+from shardforge.txn.locking import is_worth_locking_ahead, lock_in_turn, set_back, try_lock_row
 from shardforge.txn.rows import HeldLock, Locked
 from shardforge.txn.statement_locks import NEW, ask_ahead
 
@@ -85,7 +87,10 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
         await _ask_ahead(changes, transaction)
         if first is not None and first.may_give_back(transaction):
             return await _lock_row_by_row(changes, first, transaction)
-        await transaction.lock([key for one in changes for key in one.old], LockStrength.UPDATE, WaitPolicy.LEAVING)
+        # Each streamed row takes a call, which would give back the entries that are locked ahead. So rows come first.
+        rows = [one.row for one in changes if one.row in one.old]
+        entries = [key for one in changes for key in one.old if key != one.row]
+        await transaction.lock(rows + entries, LockStrength.UPDATE, WaitPolicy.LEAVING)
         return await transaction.lock_new([key for one in changes for key in one.new])
     finally:
         if not asked_by_statement:
@@ -104,17 +109,25 @@ async def _ask_ahead(changes: Sequence[KeyChange], transaction: Transaction) -> 
 
 async def _lock_row_by_row(changes: Sequence[KeyChange], first: FirstLocks, transaction: Transaction) -> bytes | None:
     done: set[bytes] = set()
+    own: dict[bytes, bytes | None] = {}
+    if transaction.streamed is not None:
+        keys = [key for one in each(changes) for key in one.old + one.new]
+        own = await locked_intents(transaction, keys, LockStrength.UPDATE)
     for place, (row, old, new) in enumerate(each(changes)):
         for key, policy in [(key, WaitPolicy.LEAVING) for key in old] + [(key, WaitPolicy.NEW) for key in new]:
             if key != row:
                 done.add(row)
-            locked = await _lock_at_once(transaction, key, policy)
+            if key in own:
+                locked = Locked(key, granted=True, value=own[key], changed=False)
+            else:
+                locked = await _lock_at_once(transaction, key, policy)
             given = None if locked.granted else first.give_back(transaction, row, done)
             if given is not None:
                 waiting = WaitPolicy.FOUND if key == row and row in given else policy
                 locked = await lock_in_turn(transaction, key, LockStrength.UPDATE, waiting)
             if policy is WaitPolicy.NEW and locked.value is not None:
                 return key
+            done.add(key)  # the statement may also have searched for a row under a new key
             if given is not None:
                 await _take_again(given, transaction)
                 await _ask_ahead(changes[place:], transaction)
@@ -130,7 +143,11 @@ async def _lock_at_once(transaction: Transaction, key: bytes, policy: WaitPolicy
 
 async def _take_again(given: GivenBack, transaction: Transaction) -> None:
     """Raise Restart unless the rows are as they were."""
+    wanted = {key: PLAIN[held.strength] for key, held in each(given.items())}
     for key, held in each(given.items()):
+        if not transaction.row_locks.has_ahead and is_worth_locking_ahead(transaction, key, wanted[key]):
+            await ask_ahead(transaction, wanted)
+        del wanted[key]
         locked = try_lock_row(transaction, key, held.strength, WaitPolicy.FOUND)
         locked = locked or await lock_in_turn(transaction, key, held.strength, WaitPolicy.FOUND)
         if not locked.granted or transaction.locks[key].version != held.version:
