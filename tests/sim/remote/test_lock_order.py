@@ -29,16 +29,20 @@ SCHEMA = (
     "CREATE TABLE back PARTITION OF seat DEFAULT",
     "CREATE TABLE plain (id int PRIMARY KEY, code text UNIQUE, n int)",
     "CREATE TABLE stamped (id int PRIMARY KEY, code text UNIQUE, n int)",
+    "CREATE TABLE login (id int PRIMARY KEY, mail text, code text)",
+    "CREATE UNIQUE INDEX ON login (lower(mail))",
+    "CREATE UNIQUE INDEX ON login (code)",
     "CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN new; END'",
     "CREATE TRIGGER same BEFORE UPDATE ON stamped FOR EACH ROW EXECUTE FUNCTION same()",
 )
 ROWS = (
-    *(f"DELETE FROM {table}" for table in ("post", "cart", "member", "seat", "plain", "stamped")),
+    *(f"DELETE FROM {table}" for table in ("post", "cart", "member", "seat", "plain", "stamped", "login")),
     "INSERT INTO member VALUES (1, 'ann'), (2, 'bob')",
     "INSERT INTO cart VALUES (1, 2, true, 0)",
     "INSERT INTO seat VALUES (1, 0), (11, 0)",
     "INSERT INTO plain VALUES (1, 'x', 0)",
     "INSERT INTO stamped VALUES (1, 'x', 0)",
+    "INSERT INTO login VALUES (1, 'a', 'x')",
 )
 HOLD = "SELECT FROM member WHERE id = 1 FOR UPDATE"
 REFER = "INSERT INTO post (id, member) VALUES (1, 1)"
@@ -184,6 +188,30 @@ SCRIPTS: dict[str, tuple[list[str], str, str]] = {
         ),
         "plain",
         "(1,y,1)",
+    ),
+    "a rename that a fast path has begun waits without the row's entries": (
+        overtaken(
+            "SELECT FROM login FOR KEY SHARE",
+            "UPDATE login SET mail = 'b', code = 'y' WHERE id = 1",
+            "UPDATE login SET mail = 'c'",
+        ),
+        "login",
+        "(1,b,y)",
+    ),
+    "an update that waits keeps the new keys of its earlier rows": (
+        [
+            "C: INSERT INTO plain VALUES (2, 'y', 0)",
+            "C: COMMIT",
+            "A: SELECT FROM plain WHERE id = 2 FOR KEY SHARE",
+            "B waits: UPDATE plain SET id = id + 2 WHERE id IN (1, 2, 3)",
+            "C waits: INSERT INTO plain VALUES (3, 'z', 0)",
+            "A: COMMIT",
+            "B ends",
+            "B: COMMIT",
+            "C ends -> 23505",
+        ],
+        "plain",
+        "(3,x,0) (4,y,0)",
     ),
     "a rename keeps the lock of an earlier statement": (
         [

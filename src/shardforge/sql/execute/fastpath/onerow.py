@@ -80,13 +80,14 @@ class OneRow(ABC):
             if before is not None:
                 if before.unique and index.is_referable and not store.lock_old_key(key):
                     return None
-                if before.unique and not store.lock_old_key(before.key):
-                    return None
                 writes.add(before, None)
             if after is not None:
-                if after.unique and not store.lock_new_key(after.key):
-                    return None
                 writes.add(after, key)
+        for entry, value in writes.writes:  # only now, or it might keep an entry while it waits for the row (rule R11)
+            if entry in writes.unique and not (
+                store.lock_old_key(entry) if value is None else store.lock_new_key(entry)
+            ):
+                return None
         return writes
 
 
