@@ -56,6 +56,8 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
     timestamp: Timestamp
     term: int
     writes: Sequence[KeyValue]
+    number: int = 0
+    """Nothing reads it. The logs of release 0.2.0 have an integer at this position."""
     backdated: bool = False
     """Whether it has taken no locks, so that its keys may have newer versions. Release 0.5.0 ignores the field."""
 
