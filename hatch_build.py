@@ -46,8 +46,8 @@ COMPILED: Final = {
     "shard.copies": "boards copy mirror pending_keys",
     "shard.host": "lease",
     "shard.leader": (
-        "allocation commits endings garbage inbox leader local locking lone_changes reads receipts request_rate "
-        "resolution service validation"
+        "allocation commits endings garbage inbox leader local locking lone_changes read_priority reads receipts "
+        "request_rate resolution service validation"
     ),
     "shard.locks": "locks pending queue",
     "shard.log": "consensus log",
