@@ -130,6 +130,7 @@ class BulkCopyIn:
     async def feed(self, data: bytes) -> None:
         """Take the next piece of the stream."""
         if self._rows is not None:
+            await self._await_worker()  # its last step may still be feeding earlier bytes
             await self._rows.feed(data)
             return
         self._held.append(data)
@@ -141,7 +142,7 @@ class BulkCopyIn:
         """Store what is left."""
         if self._load is not None:
             await self._pass_on(final=True)
-            await self._await_worker()
+        await self._await_worker()
         if self._rows is None and isinstance(self._load, _Load):
             if await self._load.finish():
                 return f"COPY {self._load.rows}"
@@ -243,11 +244,9 @@ class BulkCopyIn:
     async def _begin_again(self, load: _Load) -> None:
         """Others use the table: insert what was loaded row by row."""
         load.defaults.give_back_all()
-        held, self._held = self._held, []
         self._by_rows.go_on(int(self._into.form.header), 0)
         async for data in load.all_lines():
             await self._by_rows.feed(data)
-        self._held = held
         await self._row_by_row()
 
     async def _blame(self, load: _Load, twice: Twice) -> None:
