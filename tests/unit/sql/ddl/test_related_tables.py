@@ -168,3 +168,10 @@ async def test_the_drop_of_a_child_does_not_wait_for_writers_of_its_parent():
         await each_of(writer, "BEGIN", "INSERT INTO west VALUES (1)")
         await each_of(dropping, "SET lock_timeout = 1", "DROP TABLE heir")
         assert await run(writer, "TABLE west") == [(1,)]
+
+
+async def test_detach_does_not_wait_for_a_reader_of_another_partition():
+    async with sessions() as (reader, changing):
+        await each_of(reader, "BEGIN", "TABLE north")
+        await each_of(changing, "SET lock_timeout = 1", "ALTER TABLE shop DETACH PARTITION south")
+        assert await run(reader, "SELECT id FROM shop ORDER BY id") == [(1,)]

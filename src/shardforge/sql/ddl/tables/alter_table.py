@@ -137,8 +137,8 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     await check_commands(ddl, found, commands, only=only)
     tag = await _alter(ddl, node)
-    if commands[0]["subtype"] == "AT_AttachPartition":  # it stands alone, and the other partitions need no lock
-        return tag
+    if commands[0]["subtype"] in ("AT_AttachPartition", "AT_DetachPartition"):
+        return tag  # it stands alone, and the other partitions need no lock
     now = ddl.catalog.table_by_id(found.id)
     if now is not None and now.partitioning is not None:
         if only:  # the partitions lose the keys that their table has lost, and get none of its new ones
