@@ -25,7 +25,7 @@ T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test kubernetes-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak standby-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
+.PHONY: run cluster setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test kubernetes-test check lint types layers unit faults broken e2e bench bench-results bench-quick bench-steady bench-literals bench-size bench-tpcc bench-spread bench-application bench-applications bench-tenants kill-soak failover-soak standby-soak debezium-soak chaos-soak spread-soak disk-soak memory-soak size-soak combination-soak scene-soak collation-soak evaluation-soak plan-soak sim sim-soak cut-soak sick-soak clock-soak fuzz docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
 	@SHARDFORGE_MONITORING_METRICS_PORT=$${SHARDFORGE_MONITORING_METRICS_PORT:-auto} exec $(START) start
@@ -175,6 +175,9 @@ size-soak: $(READY) $(RUNS)/.ready  ## every long job over 3 GB and then 30 GB, 
 
 combination-soak: $(READY) $(RUNS)/.ready  ## 20,000 random combinations of SQL's features beside PostgreSQL; about 10 minutes
 	$(RUNS)/bin/python -m tests.combinations.compare --count 20000
+
+scene-soak: $(READY) $(RUNS)/.ready  ## all scenes of two sessions at READ COMMITTED, and 20,000 random others, beside PostgreSQL; about half an hour
+	$(RUNS)/bin/python -m tests.interleavings.search --all --random 20000
 
 collation-soak: $(READY) $(RUNS)/.ready  ## 20,000 random queries that carry collated texts through routines, rows and aggregates, beside PostgreSQL
 	$(RUNS)/bin/python -m tests.combinations.collations --count 20000

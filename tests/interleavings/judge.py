@@ -43,10 +43,7 @@ class Judge:
 
     def __init__(self, scene: Scene, ours: Outcome, reference: Recorded) -> None:
         self._scene, self._steps, self._ours, self._reference = scene, scene.steps, ours, reference
-        theirs = reference.outcome(scene.schema, scene.level, self._steps)
-        if theirs is None:
-            raise LookupError(f"PostgreSQL's outcome is not recorded: {scene}")
-        self.theirs = theirs
+        self.theirs = reference.outcome(scene.schema, scene.level, self._steps)
         self._history = History(self._steps, ours)
         self._retries = [step for step in self._history.as_ended if ours.answers[step] in (CONFLICT, DEADLOCK)]
 
@@ -82,11 +79,11 @@ class Judge:
 
     # ---- witnesses -------------------------------------------------------------------------------
 
-    def _play(self, witness: Witness, level: str = "committed") -> Outcome | None:
+    def _play(self, witness: Witness, level: str = "committed") -> Outcome:
         return self._reference.outcome(self._scene.schema, level, [step for _, step in witness])
 
-    def _answers_alike(self, witness: Witness, found: Outcome | None) -> bool:
-        return found is not None and all(
+    def _answers_alike(self, witness: Witness, found: Outcome) -> bool:
+        return all(
             step is None or self._ours.answers[step] == answer
             for (step, _), answer in zip(witness, found.answers, strict=True)
         )
@@ -112,7 +109,7 @@ class Judge:
     def _constraints_hold(self) -> bool:
         """Whether PostgreSQL takes the rows. No witness breaks a constraint either, also none that a scene adds."""
         found = self._play([(None, Step("A", self._scene.schema.refill(self._ours.tables)))])
-        return found is None or not found.answers[0].failed
+        return not found.answers[0].failed
 
     # ---- rules -----------------------------------------------------------------------------------
 
@@ -174,7 +171,7 @@ class Judge:
         if self.theirs.answers.count(DEADLOCK) >= count:
             return True
         played = map(self._play, self._history.restarts(self._refused_keys, keep_snapshots=False))
-        return any(found is not None and found.answers.count(DEADLOCK) >= count for found in played)
+        return any(found.answers.count(DEADLOCK) >= count for found in played)
 
     def _has_met_a_commit(self, step: int) -> bool:
         """Whether a change was committed between a transaction's first statement and a step. Readers mind only DDL."""

@@ -24,15 +24,19 @@ SETTINGS = (
 PLAYS_PER_VACUUM = 500
 
 
+class NotRecordedError(Exception):
+    """The file lacks an outcome."""
+
+
 class Recorded:
     """The outcomes that a file has."""
 
     def __init__(self, file: Path) -> None:
         self._lines = {line.split('"', 2)[1]: line for line in file.read_text().splitlines()}
 
-    def outcome(self, schema: Schema, level: str, steps: Sequence[Step]) -> Outcome | None:
+    def outcome(self, schema: Schema, level: str, steps: Sequence[Step]) -> Outcome:
         if (line := self._lines.get(_digest(schema, level, steps))) is None:
-            return None
+            raise NotRecordedError(f"run `python -m tests.interleavings.sample`: {level} {steps}")
         _, answers, *rest = json.loads(line)
         return Outcome([Answer(*answer) for answer in answers], *rest)
 
@@ -57,13 +61,13 @@ class Recording(Recorded):
         return self._stack.enter_context(closing(_Postgres([server.dsn])))
 
     def outcome(self, schema: Schema, level: str, steps: Sequence[Step]) -> Outcome:
-        if (found := super().outcome(schema, level, steps)) is None:
-            found, digest = self._runner.run(self._stage.play(schema, level, steps)), _digest(schema, level, steps)
+        if (digest := _digest(schema, level, steps)) not in self._lines:
+            found = self._runner.run(self._stage.play(schema, level, steps))
             self._lines[digest] = json.dumps([digest, *found], separators=(",", ":"))
             self._file.write(self._lines[digest] + "\n")
             if not len(self._lines) % PLAYS_PER_VACUUM:
                 self._runner.run(self._stage.run(KEEPER, "VACUUM"))
-        return found
+        return super().outcome(schema, level, steps)
 
 
 class _Postgres(Servers):

@@ -22,7 +22,7 @@ from pathlib import Path
 from bench.servers import postgres_folder
 from tests.interleavings.judge import Judge
 from tests.interleavings.playing import BrokenError, Outcome, Stage
-from tests.interleavings.reference import Recorded, Recording
+from tests.interleavings.reference import NotRecordedError, Recorded, Recording
 from tests.interleavings.scenes import LEVELS, ONE_NODE, Scene, random_scene, scenes_of_two
 from tests.interleavings.servers import Servers
 from tests.interleavings.simulated import simulate
@@ -65,7 +65,10 @@ def _play_some(scenes: Sequence[Scene], dsns: Sequence[str]) -> list[Played]:
         with closing(Servers(dsns)) as servers:
             asyncio.run(work(servers))
     elif mistakes := simulate(work, one_node=one_node):
-        played[-1] = (played[-1][0], BrokenError("a node has logged an internal error", mistakes[0]))
+        if not played:
+            raise RuntimeError(mistakes)
+        detail = f"in this scene or one of the {len(played) - 1} before it: {mistakes[0]}"
+        played[-1] = (played[-1][0], BrokenError("a node has logged an internal error", detail))
     return played
 
 
@@ -85,8 +88,11 @@ class Report:
             text = "\n".join([*(f"{session}: {sql};" for session, sql in scene.steps), f"-- {detail}"])
         else:
             judge = Judge(scene, ours, self._reference)
-            accepted, kind, step = judge.verdict()
             text = script(scene, ours, judge.theirs)
+            try:
+                accepted, kind, step = judge.verdict()
+            except NotRecordedError:
+                accepted, kind, step = False, "a new outcome, which `python -m tests.interleavings.sample` judges", None
             if accepted:
                 self.accepted[kind] += 1
                 return text
