@@ -6,7 +6,7 @@ docs/transactions.md:
 - A statement that has waited may begin again. At the higher levels it keeps its snapshot, unless it waited for a table.
 - A key that exists is refused at once, unless an open transaction has removed it.
 - A foreign key accepts a parent that was committed after the snapshot.
-- A deferred unique key is locked only when it is checked.
+- Nobody waits for a value of a deferred key that was a duplicate when it was written.
 - At the higher levels, a transaction may get 40001 after another one has committed a change, and 40P01 while another
   one waits. At READ COMMITTED, PostgreSQL must have that error too.
 - SERIALIZABLE reads as REPEATABLE READ does, and the transactions that commit have a serial order.
@@ -127,18 +127,28 @@ class Judge:
     def _missing_wait(self) -> int | None:
         """The first step that waits in PostgreSQL, if it has no right to go on here. Later waits depend on races."""
         ours, theirs = self._ours, self.theirs
-        for step, (_, sql) in enumerate(self._steps):
+        for step in range(len(self._steps)):
             if ours.waited(step) or step in self._retries:
                 return None
             if theirs.waited(step):
-                if ours.answers[step] in KEY_EXISTS:
-                    return None if step in self._refused_keys else step
-                checks = sql.startswith("SET CONSTRAINTS") or step == self._history.transaction_of(step)[-1]
-                deferred = "UNIQUE INITIALLY DEFERRED" in self._scene.schema.definition
-                return None if deferred and checks and not sql.startswith("SELECT") else step
+                return None if step in self._refused_keys or self._passes_a_duplicate(step) else step
             if ours.answers[step] != theirs.answers[step]:
                 return None
         return None
+
+    def _passes_a_duplicate(self, step: int) -> bool:
+        """Whether a step checks deferred keys with success, while another transaction has written a duplicate."""
+        history, sql = self._history, self._steps[step].sql
+        checks = sql.startswith("SET CONSTRAINTS") or step == history.transaction_of(step)[-1]
+        if not checks or sql.startswith("SELECT") or self._ours.answers[step].failed:
+            return False
+        for other in (
+            one for one in range(step) if step not in (own := history.transaction_of(one)) and own[-1] > step
+        ):
+            *written, (_, end) = history.after_others(other, "ROLLBACK", ())
+            if self._play([*written, (None, end._replace(sql="COMMIT"))]).answers[-1] in KEY_EXISTS:
+                return True
+        return False
 
     def _has_wrong_snapshot(self, first: int) -> bool:
         """Whether the first answer that differs is that of a plain query, before which nobody has waited."""
@@ -159,19 +169,22 @@ class Judge:
         if self.theirs.answers[step] == error:
             return True
         if self._scene.level == "committed":
-            return error == DEADLOCK and self._postgres_deadlocks()
+            return error == DEADLOCK and self._postgres_deadlocks(step)
         if error == DEADLOCK:
             others = [one for one in self._history.as_sent if one != step]
             return any(ours.sent[one] <= ours.ended[step] <= ours.ended[one] for one in others)
         return self._has_met_a_commit(step)
 
-    def _postgres_deadlocks(self) -> bool:
-        """Whether PostgreSQL has as many deadlocks, if need be under the other rules. Its victims may be others."""
-        count = self._ours.answers.count(DEADLOCK)
-        if self.theirs.answers.count(DEADLOCK) >= count:
+    def _postgres_deadlocks(self, step: int) -> bool:
+        """Whether PostgreSQL has this deadlock too, after our earlier victims and under the other rules.
+
+        Its victim may be another one.
+        """
+        earlier = self._retries[: self._retries.index(step)]
+        if self.theirs.answers.count(DEADLOCK) > len(earlier):
             return True
-        played = map(self._play, self._history.restarts(self._refused_keys, keep_snapshots=False))
-        return any(found.answers.count(DEADLOCK) >= count for found in played)
+        witnesses = self._history.restarts(earlier + self._refused_keys, keep_snapshots=False)
+        return any(DEADLOCK in self._play(witness).answers for witness in witnesses)
 
     def _has_met_a_commit(self, step: int) -> bool:
         """Whether a change was committed between a transaction's first statement and a step. Readers mind only DDL."""

@@ -73,6 +73,9 @@ REFUSED = {
         ["(2, 0)"],
         waits=False,
     ),
+    "ignored deferred key": Planted(
+        "a statement does not wait", "deferrable committed one A:begin A:leave B:insert A:rollback", {}, waits=False
+    ),
     "dirty read": Planted(
         "a query has the wrong snapshot",
         "plain committed one A:begin A:add B:read_first A:commit",
@@ -102,6 +105,9 @@ ACCEPTED = {
         {2: Answer("23505")},
         ["(2, 0)"],
         waits=False,
+    ),
+    "passed duplicate": Planted(
+        "as in PostgreSQL", "deferrable committed one A:begin A:insert_taken B:swap A:rollback", {}, waits=False
     ),
     "changed read": Planted(
         "a transaction must be retried",

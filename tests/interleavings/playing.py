@@ -89,6 +89,8 @@ class Stage(ABC):
             if self._levels.get(client) != level:
                 await self.run(client, f"SET default_transaction_isolation = '{LEVELS[level]}'")
                 self._levels[client] = level
+        for client in sorted(set(clients)) if schema.warm_up else ():
+            await self.run(client, f"BEGIN; {schema.warm_up}; ROLLBACK")
         outcome = await self._interleave(steps, clients)
         for table in schema.tables:
             outcome.tables.append(await self.run(KEEPER, f"SELECT {table.columns} FROM {table.name}"))

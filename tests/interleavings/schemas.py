@@ -27,6 +27,8 @@ class Schema(NamedTuple):
     statements: dict[str, str]
     families: tuple[str, ...]
     """The names of statements of which all triples are played."""
+    warm_up: str = ""
+    """A statement that takes more locks in PostgreSQL when a session runs it for the first time."""
 
     def creation(self) -> str:
         """Statements that replace the tables, and fill them."""
@@ -243,7 +245,7 @@ PARTITIONS = Schema(
     "partitions",
     "DROP TABLE IF EXISTS late; CREATE TABLE event (id int PRIMARY KEY, n int) PARTITION BY RANGE (id); "
     "CREATE TABLE early PARTITION OF event FOR VALUES FROM (0) TO (10); "
-    "CREATE TABLE late PARTITION OF event FOR VALUES FROM (10) TO (20); "
+    "CREATE TABLE late PARTITION OF event FOR VALUES FROM (10) TO (100); "
     "CREATE TABLE note (id int PRIMARY KEY, ref int REFERENCES event ON UPDATE CASCADE)",
     (Table("event", "id, n", "(1, 0), (2, 0)"), Table("note", "id, ref", "")),
     {
@@ -262,6 +264,7 @@ PARTITIONS = Schema(
         "detach": "ALTER TABLE event DETACH PARTITION late",
     },
     ("add_all move move_back delete upsert child",),
+    warm_up="UPDATE early SET n = n WHERE id = 1",
 )
 
 DDL = Schema(
