@@ -13,6 +13,7 @@ from shardforge.versions import NEWEST, OLDEST
 from tests.sim.commits.test_span_locks import leader_of
 from tests.sim.mutation import mutated
 from tests.sim.scenes import run_scene, until
+from tests.slow import slow_after
 
 LEADER, FIRST, SECOND = 2, 3, 1
 BOOK, OVERLAPPING = "INSERT INTO t VALUES ('[1,5)')", "INSERT INTO t VALUES ('[4,8)')"
@@ -80,7 +81,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("scene", [*MUTANTS, a_guard_that_is_cut_from_its_claims_is_taken_exclusively])
+@pytest.mark.parametrize("scene", slow_after(2, [*MUTANTS, a_guard_that_is_cut_from_its_claims_is_taken_exclusively]))
 def test_the_scene_holds(scene) -> None:
     play(scene)
 

@@ -141,6 +141,15 @@ async def test_a_value_that_is_taken_away_waits_for_nobody(a, b, *, kind: str) -
 
 
 @two_sessions
+async def test_key_share_keeps_a_deferrable_key_as_it_is(a, b) -> None:
+    await prepare(a, b, "deferred key")
+    await succeed(a, "begin", "select from t for key share")
+    waiting = await blocked(b, "update t set r = '[90,99)'")
+    await succeed(a, "delete from t", "commit")
+    assert await waiting == "ok"
+
+
+@two_sessions
 async def test_the_rows_before_a_waiting_one_are_not_overtaken(a, b) -> None:
     await prepare(a, b, "exclusion")
     await succeed(a, "begin", insert(30, 3))

@@ -117,8 +117,8 @@ class IndexWriter:
         self.space = space_of(table, index)
         self.is_computed = predicate is not None or any(e is not None for e in expressions)
         """Whether the index has expressions or a predicate, which may fail."""
-        self.is_referable = index.unique and not self.is_computed
-        """Whether a foreign key could refer to it, so that KEY SHARE keeps a row's entry as it is."""
+        self.is_referable = index.admits_once and not self.is_computed
+        """Whether KEY SHARE keeps a row's entry as it is. PostgreSQL counts deferrable keys among the referable."""
         self.columns = _inputs(index, position, layout, [predicate, *expressions])
         """The columns from which a row's entries follow, besides those of its key."""
         self._offsets = [position[attnum] for attnum in sorted(self.columns)]

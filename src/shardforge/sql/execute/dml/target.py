@@ -292,7 +292,7 @@ class Target:
                 else:
                     before, after = index.old_entries(old, run), index.entries(new, run)
                 if before:
-                    is_referable = is_referable or (index.is_referable and before[0].unique)
+                    is_referable = is_referable or (index.is_referable and index.leaving(before[0]).unique)
                     own = await self._own_entries(before, key, run) if index.shares_keys else before
                     removed += map(index.leaving, own)
                 added += after
