@@ -73,8 +73,7 @@ async def announce_loaded(
             if shard not in shards or not await streamed.send(transaction, shard, [()], keys):
                 return None
         await yield_now()
-    if transaction.row_locks.claims is not None:
-        return Timestamp(0)  # whoever finds its claims gone must find its rows in the next snapshot
+    assert transaction.row_locks.claims is None, "a claim could end before snapshots come to the reserved timestamp"
     distance = AHEAD_MIN_US + AHEAD_A_KEY_US * len(streamed.loaded)
     return await coordinator.oracle.reserve(min(distance, AHEAD_MAX_US)) or Timestamp(0)
 
