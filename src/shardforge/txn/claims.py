@@ -11,7 +11,7 @@ Invariant: whoever holds a claim also holds its guard.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.claim_messages import LockClaims
@@ -33,9 +33,12 @@ CLAIMS_A_GUARD: Final = 256
 VALUE_BYTES_MAX: Final = 1024
 """A wildcard stands for a larger value."""
 
+Claim: TypeAlias = tuple[bytes, bytes]
+"""A guard, and the key of a claim under it."""
+
 
 class Claims:
-    """The locks for one check of new values. `take` or `take_exact` is followed by `keep` or `give_back`."""
+    """The locks for one check of new values. `take` is followed by `keep` or `give_back`."""
 
     def __init__(self, transaction: Transaction) -> None:
         if transaction.row_locks.claims is None:
@@ -141,18 +144,28 @@ class Claims:
         for guard in each(self._exclusive):
             self._transaction.delete(guard)
 
+    def beyond(self, counts: Mapping[bytes, int]) -> list[Claim]:
+        """The new claims, without those of the first values of each guard. `counts` says how many these are."""
+        return [(guard, key) for guard, keys in each(self._new.items()) for key in keys[counts.get(guard, 0) :]]
+
     async def give_back(self, kept: Mapping[bytes, int]) -> None:
         """Give the locks back. `kept` says how many of the first values of a guard stay, if the claims `are_exact`."""
         transaction = self._transaction
-        for guard, keys in each(self._new.items()):
-            for key in keys[kept.get(guard, 0) :]:
-                set_back(transaction, key, None)
-            if not self._held.under(guard):
-                set_back(transaction, guard, None)
+        release(transaction, self.beyond(kept))
         for guard, before in each(self._exclusive.items()):
             if guard in transaction.locks:  # else it was escalated
                 set_back(transaction, guard, before)
         await _flush(transaction)
+
+
+def release(transaction: Transaction, claims: Sequence[Claim]) -> None:
+    """Give back those of the claims that are held, and each shared guard with its last claim."""
+    held = transaction.row_locks.claims
+    assert held is not None, "`Claims` has made them"
+    for guard, key in each(claims):
+        set_back(transaction, key, None)
+        if not held.under(guard) and not holds(transaction, guard, LockStrength.UPDATE):
+            set_back(transaction, guard, None)
 
 
 async def wait_for(transaction: Transaction, key: bytes) -> None:

@@ -149,6 +149,17 @@ async def test_key_share_keeps_a_deferrable_key_as_it_is(a, b) -> None:
     assert await waiting == "ok"
 
 
+@deferred_kinds
+@two_sessions
+async def test_a_row_that_awaits_its_check_is_waited_for_without_a_deadlock(a, b, *, kind: str) -> None:
+    await prepare(a, b, kind)
+    await succeed(a, insert(2, 2), "begin", insert(3, 1), insert(4, 2))
+    await succeed(b, "delete from t", "begin", insert(5, 2), insert(6, 1))
+    waiting = await blocked(b, "commit")
+    await succeed(a, "commit")
+    assert await waiting == violation(kind)
+
+
 @two_sessions
 async def test_the_rows_before_a_waiting_one_are_not_overtaken(a, b) -> None:
     await prepare(a, b, "exclusion")

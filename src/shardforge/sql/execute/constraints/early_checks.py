@@ -19,6 +19,8 @@ class EarlyChecks:
         self._last = NO_TICKET
         self._open: dict[int, bytes] = {}
         """The entries of the rows that have not passed early, by their tickets."""
+        self.provisional: list[tuple[bytes, bytes]] = []
+        """The guards and claims of such rows. They make later writers wait, but no check relies on them."""
 
     def ticket(self, entry: bytes) -> int:
         """Note a new row, and return its ticket. That is NO_TICKET once there have been too many."""

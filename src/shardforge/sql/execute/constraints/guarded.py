@@ -21,7 +21,7 @@ from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.storage.rows.rowcodec import RowCodec
-from shardforge.txn.claims import Claims, is_staying, wait_for
+from shardforge.txn.claims import Claims, is_staying, release, wait_for
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.read_views import PresentView
 
@@ -116,6 +116,9 @@ class GuardedIndex(ABC):
                 if transaction.isolation is Isolation.SERIALIZABLE:
                     await _read_in_snapshot(obstacle.entry, run)
                 return obstacle
+            provisional = run.exec.deferral.early_checks().provisional
+            release(transaction, provisional)
+            provisional.clear()
             await wait_for(transaction, obstacle.key)
             rows = rows[passed:]
         return None
@@ -129,7 +132,8 @@ class GuardedIndex(ABC):
             for guard, rivals in each(claims.rivals.items()):
                 obstacle = await self._obstacle_in(groups[guard], rivals, doubtful, run)
                 passed[guard] = [new for new in groups[guard] if obstacle is None or new.place < obstacle.new.place]
-        await claims.give_back({guard: len(group) for guard, group in passed.items()})
+        counts = {guard: len(group) for guard, group in passed.items()}
+        run.exec.deferral.early_checks().provisional += claims.beyond(counts)
         return {new.entry for group in passed.values() for new in group}
 
     async def check_proposed(self, row: Row, claims: Claims, run: Run) -> Conflict | Blocked | None:
