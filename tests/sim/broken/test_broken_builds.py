@@ -93,7 +93,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "exclusions that are checked in the transaction's snapshot": (
         {"workload": "bookings", "by": "overlap"},
-        mutated(GuardedIndex._first_obstacle, "with PresentView(transaction)", "if True"),
+        mutated(GuardedIndex.check_early, "with PresentView(run.transaction)", "if True"),
     ),
     "parents that their children do not lock": (
         {"workload": "families", "by": "no parent"},

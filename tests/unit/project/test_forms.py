@@ -12,6 +12,7 @@ from msgspec import inspect
 
 from shardforge.shard.calls import (
     backup_messages,
+    claim_messages,
     copy_messages,
     lock_messages,
     messages,
@@ -66,7 +67,15 @@ def test_every_added_field_of_a_descriptor_is_accounted_for() -> None:
 def test_every_call_and_answer_stands_in_its_union() -> None:
     kinds = {
         one
-        for module in (messages, backup_messages, watch_messages, copy_messages, lock_messages, size_messages)
+        for module in (
+            messages,
+            backup_messages,
+            watch_messages,
+            copy_messages,
+            lock_messages,
+            claim_messages,
+            size_messages,
+        )
         for one in vars(module).values()
         if hasattr(one, "__struct_config__") and isinstance(one, type)
     }
