@@ -157,6 +157,7 @@ class ExecContext:
             run = Run(self, ())
             run.redefined = self.session.overlay
             await run.work_off(due[0], due[1])
+            await run.finish()
 
     def transaction_ended(self) -> None:
         """Forget the transaction and what was deferred in it."""

@@ -275,3 +275,29 @@ async def test_a_claim_shows_a_value_of_any_type(a, b, *, kind, element, first, 
     waiting = await blocked(b, f"insert into t values ('{meeting}')")
     await succeed(a, "commit")
     assert await waiting == "23P01"
+
+
+HIDING = {
+    "exclusion": (
+        "create trigger tidy before insert on t for each row when (new.id = 9) execute function tidy()",
+        "insert into t values (2, '[11,12)'), (9, null)",
+    ),
+    "deferred exclusion": (
+        f"create constraint trigger tidy after insert on t {DEFERRED} for each row"
+        " when (new.id = 9) execute function tidy()",
+        "insert into t values (3, '{}')",
+        "insert into t values (9, null)",
+        "insert into t values (2, '[11,12)')",
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", HIDING)
+@pytest.mark.parametrize(("third", "expected"), [("[15,16)", "23P01"), ("[25,26)", "ok")])
+@two_sessions
+async def test_a_row_that_leaves_before_its_check_hides_no_conflict(a, b, *, kind, third, expected) -> None:
+    """Row 2 lies between rows 1 and 3 while row 3 is checked, and then a trigger removes it."""
+    await prepare(a, b, kind)
+    body = f"insert into t values (3, '{third}') on conflict (id) do nothing; delete from t where id = 2; return null;"
+    await succeed(a, f"create function tidy() returns trigger language plpgsql as $$ begin {body} end $$")
+    assert await outcome(a, "begin", *[sql.format(third) for sql in HIDING[kind]], "commit") == expected

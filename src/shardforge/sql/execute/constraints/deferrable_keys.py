@@ -68,7 +68,8 @@ class _Constraint:
         own = entries.index
         self._index = index
         self._timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
-        self._task = Task(change.table.id, self._timing, partial(_check, index))
+        recheck = Task(change.table.id, None, partial(_check_hidden, index))
+        self._task = Task(change.table.id, self._timing, partial(_check, index, recheck))
         self._early_task = Task(change.table.id, None, partial(_check_early, index))
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
@@ -99,14 +100,27 @@ async def _check_early(index: GuardedIndex, due: Sequence[_Due], run: Run) -> No
                 early.note_passed(ticket)
 
 
-async def _check(index: GuardedIndex, due: Sequence[_Due], run: Run) -> None:
+async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: Run) -> None:
     """Raises: 23505, 23P01."""
     early = run.exec.deferral.early_checks()
     for some in run.spools.groups(due, CHECKED_MAX):
-        rows = await _still_written([one for one in each(some) if not early.has_passed(one[2])], run)
+        unchecked = [one for one in each(some) if not early.has_passed(one[2])]
+        rows = await _still_written(unchecked, run)
+        if len(rows) < len(unchecked):
+            written = dict(rows)
+            run.queue(recheck, [row for entry, row, _ in each(unchecked) if entry not in written], alone=False)
         conflict = await index.check(rows, run)
         if conflict is not None:
             raise index.violation(_later_row_first(conflict, due), run)
+        await run.changed()
+
+
+async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> None:
+    """Check the neighbours of rows that have left before their check, after all other work. Raises: 23P01."""
+    for some in run.spools.groups(gone, CHECKED_MAX):
+        conflict = await index.check(await index.hidden_by(some, run), run)
+        if conflict is not None:
+            raise index.violation(conflict, run)
         await run.changed()
 
 

@@ -35,6 +35,7 @@ from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Range
+from shardforge.txn.read_views import PresentView
 
 READ_AT_ONCE: Final = 256
 MANY: Final = 32
@@ -171,6 +172,25 @@ class Exclusion(GuardedIndex):
                 return found
             later.remove(new.entry)
         return None
+
+    async def hidden_by(self, gone: Sequence[Row], run: Run) -> list[tuple[bytes, Row]]:
+        """A range that lay inside a longer one has kept its next neighbour from being compared with that."""
+        transaction, entries = run.transaction, self._entries
+        spans: list[Bounds] = []
+        for row in each(gone if self._comparison.in_order else ()):
+            values, shard = entries.values(row, run), entries.shard(row) or None
+            spans += entries.space.spans(values[:-1], Limit(values[-1], inclusive=True), None, shard, not_null=True)
+        spans = sorted(set(spans))
+        following: dict[bytes, bytes] = {}
+        with PresentView(transaction):
+            for place, (start, end) in enumerate(spans, 1):
+                yield_point()
+                stop = min(end, spans[place][0]) if place < len(spans) else end  # no deleted entry is passed twice
+                async for chunk in transaction.scan(start, stop, limit=1):
+                    following.update(chunk[:1])
+            own = await transaction.changed_among(list(following))
+            found = await self._read([pair for pair in following.items() if pair[0] in own], run)
+        return [(one.entry, one.row) for one in found]
 
     async def _conflict_of(
         self, new: NewRow, places: Mapping[bytes, int], later: Container[bytes], doubtful: Container[bytes], run: Run

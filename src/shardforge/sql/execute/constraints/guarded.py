@@ -90,6 +90,10 @@ class GuardedIndex(ABC):
     def violation(self, conflict: Conflict, run: Run) -> QueryError:
         """The error that reports a conflict."""
 
+    async def hidden_by(self, gone: Sequence[Row], run: Run) -> list[tuple[bytes, Row]]:
+        """The own rows, with their entries, whose checks may have relied on rows that have left without a check."""
+        return []
+
     def entry_to_check(self, old: Row | None, new: Row | None, run: Run) -> bytes | None:
         """The new entry of a changed row, unless it has none that could conflict."""
         entries = self._entries
