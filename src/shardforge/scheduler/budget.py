@@ -47,6 +47,11 @@ class Budget:
         """The bytes that statements may still take."""
         return max(min(self.free, self.measured_room), self.limit // LEAST_PART - self.statements)
 
+    @property
+    def room_before_spilling(self) -> int:
+        """The room for rows that could go to disk. The meter would refuse an eighth that the process does not have."""
+        return min(self.room, self.measured_room)
+
     def room_beside_statements(self, used: int) -> int:
         """The bytes that a user who has `used` should take at most. Statements give way to it, down to their eighth."""
         least = self.limit // LEAST_PART

@@ -94,6 +94,7 @@ class _Metered(Generic[T]):
     """The room that its next step needs; 0 if it has not grown."""
     promised = 0
     is_refused = False
+    is_spared = False
 
     def __init__(self, work: Awaitable[T], meter: Meter) -> None:
         self._work = work
@@ -157,8 +158,8 @@ class _Metered(Generic[T]):
             self.admitted, self.wanted = self.size, 0
 
     def lacks(self, size: int) -> bool:
-        """Whether it must not take `size` bytes now."""
-        return self.size + size > SMALL_BYTES and self._meter.room() < size
+        """Whether it must not take `size` bytes now. It measures in any case, so that operators spill in time."""
+        return self._meter.room() < size and self.size + size > SMALL_BYTES and not self.is_spared
 
     async def _gets_room(self) -> bool:
         """Wait while memory is being freed, or while a larger statement may still end or be refused."""
@@ -193,6 +194,18 @@ def use(meter: Meter | None) -> None:
 def metered(statement: Awaitable[T]) -> Awaitable[T]:
     """The statement, which raises QueryError 53200 if it outgrows the memory of the process."""
     return statement if _meter is None else _Metered(statement, _meter)
+
+
+async def spared(cleanup: Awaitable[T]) -> T:
+    """Await a part of the running statement that is never refused, because a handler would find it half done."""
+    statement = None if _meter is None else _meter.running
+    if statement is None or statement.is_spared:
+        return await cleanup
+    statement.is_spared = True
+    try:
+        return await cleanup
+    finally:
+        statement.is_spared = False
 
 
 def make_room(size: int, *, for_thread: bool = False) -> None:

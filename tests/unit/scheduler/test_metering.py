@@ -15,6 +15,10 @@ from shardforge.scheduler import metering, sliced
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.metering import Meter, RefusedError, metered
 from shardforge.scheduler.yielding import preemptible, run_preemptible
+from shardforge.sql.execute.spilling.accounts import Account, Allowance
+from shardforge.storage.spill import SpillSpace
+from shardforge.txn.transaction import Transaction
+from tests.inprocess import run, running_node, session_of
 
 MB = 1 << 20
 LIMIT_MB = 160
@@ -120,3 +124,39 @@ async def test_a_large_copy_is_refused_before_it_is_made(process: Process) -> No
     for make, pieces in ((sliced.joined, [bytes(MB)] * 11), (sliced.grown, ["x" * 4 * MB, "😀"])):
         with pytest.raises(QueryError, match="out of memory"):
             await metered(run_preemptible(make, pieces))
+
+
+async def test_an_operator_spills_before_it_is_refused_in_a_nearly_full_process(process: Process) -> None:
+    async def sort() -> None:
+        rows: list[Megabyte] = []
+        with Account(Allowance(LIMIT_MB * MB, process.meter.budget, SpillSpace())) as account:
+            for _ in range(100):
+                await process.grow(rows, 1)
+                account.keep_bytes(MB)
+                if account.is_full:
+                    rows.clear()
+                    account.release()
+
+    for process.base in range(130, LIMIT_MB):
+        await metered(sort())
+
+
+@pytest.mark.interpreted
+async def test_a_rollback_to_a_savepoint_is_not_refused(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+    undo_writes, sizes = Transaction.undo_writes, [8]
+
+    async def costly(transaction: Transaction, savepoint: int) -> None:
+        await process.grow([], sizes.pop() if sizes else 0)
+        await undo_writes(transaction, savepoint)
+
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (a text)")
+        monkeypatch.setattr(Transaction, "undo_writes", costly)
+        process.base = 148
+        block = """DO $$ BEGIN
+            INSERT INTO t VALUES ('outer block');
+            BEGIN RAISE 'no'; EXCEPTION WHEN raise_exception THEN INSERT INTO t VALUES ('inner handler'); END;
+        EXCEPTION WHEN out_of_memory THEN INSERT INTO t VALUES ('outer handler'); END $$"""
+        await metered(run(session, block))
+        assert await run(session, "SELECT a FROM t ORDER BY a") == [("inner handler",), ("outer block",)]

@@ -365,7 +365,7 @@ class _Materialized(Staged):
                 self._size = 0
         elif self._kept is not None:
             size = size_of_rows(batch)
-            if self._size + size <= run.exec.work_memory // 4 and size <= run.exec.budget.room:
+            if self._size + size <= run.exec.work_memory // 4 and size <= run.exec.budget.room_before_spilling:
                 self._size += size
                 run.account.hold_bytes(size)
                 self._kept.append(batch)

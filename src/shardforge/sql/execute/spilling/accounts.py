@@ -139,7 +139,7 @@ class Account:
         allowance = self._allowance
         if allowance.used > allowance.limit * 3 // 4 and self._size > allowance.limit // 32:
             return True
-        return self._size > STEP_BYTES and self._size > allowance.budget.room
+        return self._size > STEP_BYTES and self._size > allowance.budget.room_before_spilling
 
     def release(self) -> None:
         """Release the account's memory: its rows are on disk now, or no longer needed."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardforge.errors import TransactionError
+from shardforge.scheduler.metering import spared
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import DeferralMark
@@ -86,7 +87,7 @@ class Savepoints:
 
     async def rollback_to(self, name: str) -> None:
         """ROLLBACK TO SAVEPOINT: a failed block goes on from there. Raises: 3B001."""
-        await self._rollback_to(self._find(name))
+        await spared(self._rollback_to(self._find(name)))
         self._session.status = "T"
 
     async def fail(self) -> None:
