@@ -74,6 +74,20 @@ SCRIPTS: dict[str, tuple[list[str], str, str]] = {
         "post",
         "",
     ),
+    "an older snapshot cannot share a key that has changed": (
+        [
+            "B: SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+            "B: SELECT FROM member",
+            f"A: {RENAME}",
+            "A: UPDATE member SET n = 1",
+            "A: UPDATE seat SET n = 1",
+            "A: COMMIT",
+            "B: SELECT FROM member, seat WHERE nick = 'bob' FOR KEY SHARE",
+            "B: SELECT FROM member WHERE nick = 'ann' FOR KEY SHARE -> 40001",
+        ],
+        "member",
+        "(1,eve,1) (2,bob,1)",
+    ),
     "an upsert inserts after a rename": (overtaken(COUNT, UPSERT, RENAME), "member", "(1,eve,1) (2,bob,0) (3,ann,0)"),
     "an upsert inserts after a deletion": (
         overtaken(HOLD, UPSERT, "DELETE FROM member WHERE id = 1"),

@@ -236,7 +236,7 @@ class Builder:
             columns=below.columns,
             input=below,
             keys=tuple(column for column, _ in relation.keys),
-            tables=tuple(table.name for _, table in relation.keys),
+            tables=tuple(table for _, table in relation.keys),
             strength=relation.strength,
             policy=relation.policy,
             **steps.streaming(below, costs.FETCH),

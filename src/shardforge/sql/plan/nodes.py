@@ -257,7 +257,7 @@ class LockRows(Node):
 
     input: Node
     keys: tuple[ColumnId, ...]
-    tables: tuple[str, ...]
+    tables: tuple[Table, ...]
     strength: int
     policy: str
 

@@ -13,12 +13,14 @@ from collections.abc import Sequence
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Rationed
 from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.shared_keys import check_keys_unchanged
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.locking import set_back
-from shardforge.txn.rows import HeldLock
+from shardforge.txn.rows import HeldLock, Isolation, Locked
 
 POLICIES = {"block": WaitPolicy.FOUND, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
 
@@ -64,7 +66,7 @@ class LockRows(Operator):
         self,
         source: Operator,
         keys: Sequence[ColumnId],
-        tables: Sequence[str],
+        tables: Sequence[Table],
         strength: int,
         policy: str,
     ) -> None:
@@ -93,7 +95,7 @@ class LockRows(Operator):
         choices: Choices | None = run.memo.get(Choices)
         if choices is not None:
             choices.note(keys, run.transaction, skips=self._policy is WaitPolicy.SKIP)
-        held = await run.transaction.lock(keys, self._strength, self._policy)
+        held = await self._take(keys, self._policy, run)
         refused = set()
         for lock in held:
             if lock.changed:
@@ -104,13 +106,19 @@ class LockRows(Operator):
             return rows
         return [row for row in rows if not any(row[at] in refused for at in self._keys)]
 
+    async def _take(self, keys: Sequence[bytes], policy: WaitPolicy, run: Run) -> list[Locked]:
+        held = await run.transaction.lock(keys, self._strength, policy)
+        if self._strength is LockStrength.KEY_SHARE and run.transaction.isolation is not Isolation.READ_COMMITTED:
+            await check_keys_unchanged(held, self._tables, run)
+        return held
+
     async def _lock_nowait(self, rows: list[Row], run: Run) -> None:
         """NOWAIT: table by table, since nothing waits and the error names the relation."""
         for at, table in zip(self._keys, self._tables, strict=True):
             keys = list(dict.fromkeys([row[at] for row in rows if row[at] is not None]))
-            held = await run.transaction.lock(keys, self._strength, WaitPolicy.SKIP)
+            held = await self._take(keys, WaitPolicy.SKIP, run)
             if not all(lock.granted for lock in held):
-                raise TransactionError(f'could not obtain lock on row in relation "{table}"', "55P03")
+                raise TransactionError(f'could not obtain lock on row in relation "{table.name}"', "55P03")
             if any(lock.changed for lock in held):
                 raise Restart
 

@@ -1,0 +1,50 @@
+"""FOR KEY SHARE above READ COMMITTED accepts a row that is newer than the snapshot, if its keys are the same."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardforge.errors import serialization_failure
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind.inheritance import members
+from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.execute.context import Run
+from shardforge.sql.plan.table_forms import codec_of, space_of
+from shardforge.txn.rows import Locked
+
+
+async def check_keys_unchanged(held: Sequence[Locked], tables: Sequence[Table], run: Run) -> None:
+    """Raise 40001 if a locked row of these tables has other unique keys than the snapshot shows."""
+    transaction, catalog = run.transaction, run.exec.session.catalog
+    newer: dict[bytes, bytes] = {}
+    for lock in each(held):
+        record = transaction.locks.get(lock.key)
+        if lock.value is not None and record is not None and record.version > transaction.snapshot:
+            newer[lock.key] = lock.value
+    if not newer:
+        return
+    seen = await transaction.get_many(list(newer))
+    stored = [
+        part for one in tables for member, _ in members(catalog, one) for part in with_partitions(catalog, member)
+    ]
+    for table in each(stored):
+        if places := _key_places(table):
+            keys_of = codec_of(table).decoder(places)
+            for (key, value), old in zip(each(newer.items()), seen, strict=True):
+                if old is not None and _has_row(table, key) and repr(keys_of(old)) != repr(keys_of(value)):
+                    raise serialization_failure()
+
+
+def _key_places(table: Table) -> list[int]:
+    """Where a stored row has the columns that a foreign key could refer to. Its own key cannot have changed."""
+    whole = [index for index in table.indexes[1:] if index.admits_once and index.predicate is None]
+    keys = [[part.column_id for part in index.columns] for index in whole]
+    columns = {attnum for key in keys if all(key) for attnum in key}
+    return [place for place, (attnum, _) in enumerate(table.layouts[-1]) if attnum in columns]
+
+
+def _has_row(table: Table, key: bytes) -> bool:
+    space = space_of(table, table.indexes[0])
+    owns = space.owner()
+    return any(start <= key < end for start, end in space.whole()) and (owns is None or owns(key))
