@@ -25,6 +25,7 @@ from shardforge.shard.calls.messages import (
     Order,
     Prewrite,
     ReadPortion,
+    Settle,
     Stream,
     UndoPrewrite,
 )
@@ -34,7 +35,7 @@ from shardforge.sql.bulk import checking, encoding, jobs, sources
 from shardforge.sql.copy import bulk
 from shardforge.sql.ddl.backfill import by_rows, by_workers, checks
 from shardforge.sql.session.session import Session
-from shardforge.txn.bulk import pieces
+from shardforge.txn.bulk import loaded, pieces
 from shardforge.txn.feeds import history
 from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, Held, run_scene, until
@@ -349,3 +350,26 @@ async def test_a_copy_beside_other_rows_makes_no_call_for_each_row(
     lines, before = "".join(f"name {row}\t{row % ROWS + 1}\n" for row in range(rows)), access.calls
     await copied(cluster.direct(BARE), "COPY child (name, parent) FROM STDIN", lines)
     assert access.calls - before < rows / 10
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["finished", "its node is lost"])
+@given_by(on_four_nodes)
+async def test_a_parent_stays_locked_until_snapshots_show_its_copied_children(
+    cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch, is_lost: bool
+) -> None:
+    client, parent, (first, *ids) = await cluster.session(1), cluster.ids_in(2)[0], cluster.ids_in(1)[:ROWS]
+    await client.run("CREATE TABLE p (id int PRIMARY KEY)", "ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES p")
+    await client.run(f"INSERT INTO p VALUES ({parent})", f"INSERT INTO t VALUES ({first})")
+    monkeypatch.setattr(loaded, "AHEAD_MIN_US", loaded.AHEAD_MAX_US)
+    held = cluster.hold(Finish, sender=BARE, to=0 if is_lost else LEADER, count=None)
+    settling = cluster.hold(Settle, count=None)
+    lines = "".join(f"{row}\t{parent}\n" for row in ids)
+    cluster[BARE].begin(copied(cluster.direct(BARE), "COPY t FROM STDIN", lines, 60))
+    await held.caught()
+    delete = client.start("DELETE FROM p")
+    if is_lost:
+        await cluster.restart(BARE)
+    await asyncio.sleep(1)
+    held.release()
+    settling.release()
+    assert await delete == "23503"

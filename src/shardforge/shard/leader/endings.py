@@ -94,6 +94,8 @@ def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Ver
 
 async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: bool) -> None:
     """End any transaction, letting others run. `ahead`: the oracle may not have come to the timestamp."""
+    if ahead and txn not in leader.pending.commits and timestamp_of(verdict) > leader.oracle.last:
+        await leader.oracle.reach(timestamp_of(verdict))  # whoever gets one of its locks next must see its rows
     await leader.idle(txn)
     holder, commit = leader.dismiss(txn) or Holder(txn), leader.pending.commits.get(txn)
     streamed = holder.streamed

@@ -14,7 +14,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from shardforge.errors import NetworkError
-from shardforge.ids import Bounds, TxnId, incarnation_of
+from shardforge.ids import INFINITY, Bounds, TxnId, incarnation_of
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.calls.messages import ForgetRecords, ListPending, Settle
@@ -113,6 +113,7 @@ class Orphans:
 
     async def _drop(self, txn: TxnId) -> None:
         leader = self._leader
+        await leader.oracle.reach(INFINITY)  # it may have committed at a reserved timestamp, which its locks outlast
         await leader.idle(txn)
         commit = leader.pending.commits.get(txn)
         if commit is None or commit.phase is Phase.PREWRITTEN:

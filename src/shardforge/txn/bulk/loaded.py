@@ -7,6 +7,7 @@ as any others. What differs is what lies between its timestamp and the end:
 
 The timestamp is reserved before: the others are below it until the files are linked, so who reads at one of them does
 not wait. Only who comes when it took longer than expected does, and who wants one of the new keys as it is now.
+No leader frees a lock of the transaction before the oracle has reached that timestamp.
 
 A file is one intent, on its first key, so a crash leaves an orphan that its leader settles (rule R5). Until a file is
 linked the engine has none of its rows, so readers of its keys wait for that. When a leader changes before the decision,
@@ -73,7 +74,6 @@ async def announce_loaded(
             if shard not in shards or not await streamed.send(transaction, shard, [()], keys):
                 return None
         await yield_now()
-    assert transaction.row_locks.claims is None, "a claim could end before snapshots come to the reserved timestamp"
     distance = AHEAD_MIN_US + AHEAD_A_KEY_US * len(streamed.loaded)
     return await coordinator.oracle.reserve(min(distance, AHEAD_MAX_US)) or Timestamp(0)
 
