@@ -6,7 +6,6 @@ docs/transactions.md:
 - A statement that has waited may begin again. At the higher levels it keeps its snapshot, unless it waited for a table.
 - A key that exists is refused at once, unless an open transaction has removed it.
 - A foreign key accepts a parent that was committed after the snapshot.
-- Nobody waits for a value of a deferred key that was a duplicate when it was written.
 - At the higher levels, a transaction may get 40001 after another one has committed a change, and 40P01 while another
   one waits. At READ COMMITTED, PostgreSQL must have that error too.
 - SERIALIZABLE reads as REPEATABLE READ does, and the transactions that commit have a serial order.
@@ -131,24 +130,10 @@ class Judge:
             if ours.waited(step) or step in self._retries:
                 return None
             if theirs.waited(step):
-                return None if step in self._refused_keys or self._passes_a_duplicate(step) else step
+                return None if step in self._refused_keys else step
             if ours.answers[step] != theirs.answers[step]:
                 return None
         return None
-
-    def _passes_a_duplicate(self, step: int) -> bool:
-        """Whether a step checks deferred keys with success, while another transaction has written a duplicate."""
-        history, sql = self._history, self._steps[step].sql
-        checks = sql.startswith("SET CONSTRAINTS") or step == history.transaction_of(step)[-1]
-        if not checks or sql.startswith("SELECT") or self._ours.answers[step].failed:
-            return False
-        for other in (
-            one for one in range(step) if step not in (own := history.transaction_of(one)) and own[-1] > step
-        ):
-            *written, (_, end) = history.after_others(other, "ROLLBACK", ())
-            if self._play([*written, (None, end._replace(sql="COMMIT"))]).answers[-1] in KEY_EXISTS:
-                return True
-        return False
 
     def _has_wrong_snapshot(self, first: int) -> bool:
         """Whether the first answer that differs is that of a plain query, before which nobody has waited."""

@@ -106,9 +106,6 @@ ACCEPTED = {
         ["(2, 0)"],
         waits=False,
     ),
-    "passed duplicate": Planted(
-        "as in PostgreSQL", "deferrable committed one A:begin A:insert_taken B:swap A:rollback", {}, waits=False
-    ),
     "changed read": Planted(
         "a transaction must be retried",
         "plain serializable one A:begin A:read_first B:add A:add_second A:commit",
