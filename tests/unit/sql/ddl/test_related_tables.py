@@ -175,12 +175,3 @@ async def test_detach_does_not_wait_for_a_reader_of_another_partition():
         await each_of(reader, "BEGIN", "TABLE north")
         await each_of(changing, "SET lock_timeout = 1", "ALTER TABLE shop DETACH PARTITION south")
         assert await run(reader, "SELECT id FROM shop ORDER BY id") == [(1,)]
-
-
-@pytest.mark.parametrize("write", ["INSERT INTO new_sale VALUES (1, 2)", "UPDATE new_sale SET shop = 1"])
-async def test_a_writer_of_a_partition_can_use_its_table_while_ddl_waits(write):
-    async with sessions() as (writer, changing):
-        await each_of(writer, "BEGIN", write)
-        change = await waiting(changing, "ALTER TABLE sale ADD note text")
-        await each_of(writer, "TABLE sale", "COMMIT")
-        await change

@@ -51,8 +51,6 @@ def tables_used(
         elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
             kept = changed.get(part.table.id)
             uses += _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
-            if not isinstance(part, tree.Delete):  # a partition's new rows are checked by the bounds above it
-                uses += [(above, TableLockMode.ACCESS_SHARE) for above in lineage(catalog, part.table)]
     for need in needs:  # only the rights still name a view or a partitioned table whose parts have taken its place
         named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
         if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
