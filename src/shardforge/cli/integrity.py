@@ -19,6 +19,7 @@ def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
     """Return the number of tables and all findings. Raises DatabaseError."""
     node, number = msgpack.decode(remote.ask("constraints.begin", b"", ANSWER_SECONDS))
     findings: list[dict[str, Any]] = []
+    tables = 0
     console = Console(stderr=True)
     try:
         with Progress(console=console, disable=quiet or not console.is_terminal) as bar:
@@ -28,15 +29,15 @@ def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
                 answer = msgpack.decode(remote.ask("constraints.poll", asked, ANSWER_SECONDS))
                 bar.update(task, total=answer["tables"], completed=answer["checked"])
                 findings += answer["findings"]
-                done = answer["done"]
+                tables, done = answer["tables"], answer["done"]
     finally:  # what an interrupted check has found is still true
         for finding in () if quiet else findings:
             typer.echo("\n".join(map(_printable, _lines(finding))))
     if not quiet:
         counts = Counter(finding["state"] for finding in findings)
         states = ", ".join(f"{state}: {counts[state]}" for state in ("broken", "unchecked", "skipped"))
-        typer.echo(f"tables: {answer['tables']}, {states}")
-    return {"tables": answer["tables"], "findings": findings}
+        typer.echo(f"tables: {tables}, {states}")
+    return {"tables": tables, "findings": findings}
 
 
 def _lines(finding: dict[str, Any]) -> list[str]:
