@@ -168,7 +168,7 @@ def every_announcement_is_believed() -> Iterator[None]:
     """The rule of release 0.4.0."""
     with (
         mutated(Claimant.resume, "if self._claims.holds or", "if True or"),
-        mutated(Claimant.check, "if addresses and", "if False and"),
+        mutated(Claimant.check, "if addresses:", "if False:"),
         mutated(AddressAnnouncer._on_announce, "not self._network.is_clear(announced.node)", "True"),
     ):
         yield

@@ -76,8 +76,10 @@ def test_pages_have_what_is_wanted_after_any_history(
             first = pick.randrange(500)
             keys = map(key_of, {first + pick.randrange(500) for _ in range(200)})
             versions = [(key, now, pick.choice((None, b"", pick.randbytes(200)))) for key in sorted(keys)]
-            engine.write([*(mvcc.put_version(*one) for one in versions), *notes.writes(versions, [], seed % 2 == 1)])
-            notes.written()
+            engine.write([mvcc.put_version(*one) for one in versions])
+            if seed % 2:  # the engines of older releases have no notes
+                engine.write(notes.writes(versions, []))
+                notes.written()
             if now == 30:
                 engine.delete_span(*mvcc.versions_of(key_of(first + 100), key_of(first + 150)))
             horizon = now - pick.choice((0, 10))
