@@ -399,10 +399,10 @@ class MemoryEngine:
         with self.lock:
             pairs = self.pairs
             low, high = map(pairs.bisect_left, NOTES)
-            sample = [(key, pairs[key]) for key in islice(chain(pairs.islice(0, low), pairs.islice(high)), 1000)]
+            sample = list(islice(chain(pairs.islice(0, low), pairs.islice(high)), 1000))
             if not sample:
                 return 0
-            average = sum(len(key) + len(value) for key, value in sample) / len(sample)
+            average = sum(map(len, chain(sample, map(pairs.__getitem__, sample)))) / len(sample)
             return int(average * (len(pairs) - (high - low)))
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
