@@ -178,11 +178,19 @@ class LockWaits:
         self._is_searching = True
         try:
             while self._suspects:
-                txn = self._suspects.popitem()[1].txn
-                while cycle := self._cycle_near(txn):
+                suspect = self._suspects.popitem()[1]
+                while self._leads_on(suspect) and (cycle := self._cycle_near(suspect.txn)):
                     self.resolve(choose_victim(cycle), [edge.waiter for edge in cycle])
         finally:
             self._is_searching = False
+
+    def _leads_on(self, wait: Wait) -> bool:
+        """False in the usual case, which needs no search: the only holder is in the way, and waits for nothing here."""
+        request = wait.request
+        if wait.table is None or len(request.queue.holders) != 1 or wait.may_overtake():
+            return True
+        [holder] = request.queue.holders
+        return bool(holder < 0 or holder in self._waits)
 
     def _cycle_near(self, start: TxnId) -> list[Edge]:
         left = REACH_WAITS
