@@ -6,6 +6,7 @@ docs/transactions.md:
 - A statement that has waited may begin again. At the higher levels it keeps its snapshot, unless it waited for a table.
 - A key that exists is refused at once, unless an open transaction has removed it.
 - A foreign key accepts a parent that was committed after the snapshot.
+- NOWAIT reports the lock of a row that has also changed since the snapshot.
 - At the higher levels, a transaction may get 40001 after another one has committed a change, and 40P01 while another
   one waits. At READ COMMITTED, PostgreSQL must have that error too.
 - SERIALIZABLE reads as REPEATABLE READ does, and the transactions that commit have a serial order.
@@ -24,7 +25,7 @@ from tests.interleavings.reference import Recorded
 from tests.interleavings.scenes import CONTROL, Scene, Step
 from tests.interleavings.witnesses import History, Witness
 
-CONFLICT, DEADLOCK, NO_PARENT = Answer("40001"), Answer("40P01"), Answer("23503")
+CONFLICT, DEADLOCK, NO_PARENT, LOCKED = Answer("40001"), Answer("40P01"), Answer("23503"), Answer("55P03")
 KEY_EXISTS = (Answer("23505"), Answer("23P01"), Answer("INSERT 0 0"))
 CHANGES = ("INSERT", "UPDATE", "DELETE", "MERGE")
 DDL = ("CREATE", "ALTER", "DROP", "TRUNCATE")
@@ -72,8 +73,13 @@ class Judge:
             return "a key that exists is refused at once"
         if self._is_serial(self._history.transactions, settled):
             return "a serial order"
-        if first is not None and self._has_newer_parent(first, settled):
+        if first is None:
+            return None
+        ours, theirs = self._ours.answers[first], self.theirs.answers[first]
+        if theirs == NO_PARENT and self._follows_from_new_snapshots(settled):
             return "a foreign key accepts a parent that is newer than the snapshot"
+        if (ours, theirs) == (LOCKED, CONFLICT) and self._follows_from_new_snapshots(settled):
+            return "NOWAIT reports the lock of a row that has also changed"
         return None
 
     # ---- witnesses -------------------------------------------------------------------------------
@@ -141,12 +147,10 @@ class Judge:
         waited = any(one.waited(step) for one in both for step in range(first + 1))
         return _only_reads(self._steps[first].sql) and not waited and not any(one.answers[first].failed for one in both)
 
-    def _has_newer_parent(self, first: int, settled: Collection[int]) -> bool:
-        """Whether the first difference is a parent that PostgreSQL misses, and finds with a new snapshot."""
-        return (
-            self.theirs.answers[first] == NO_PARENT
-            and self._is_proven(self._history.restarts(settled, keep_snapshots=False))
-            and (self._scene.level != "serializable" or self._is_serial(self._history.committed, settled))
+    def _follows_from_new_snapshots(self, settled: Collection[int]) -> bool:
+        """Whether PostgreSQL gives the same outcome at READ COMMITTED."""
+        return self._is_proven(self._history.restarts(settled, keep_snapshots=False)) and (
+            self._scene.level != "serializable" or self._is_serial(self._history.committed, settled)
         )
 
     def _may_demand_retry(self, step: int) -> bool:
@@ -168,7 +172,9 @@ class Judge:
         earlier = self._retries[: self._retries.index(step)]
         if self.theirs.answers.count(DEADLOCK) > len(earlier):
             return True
-        witnesses = self._history.restarts(earlier + self._refused_keys, keep_snapshots=False)
+        # A key that was refused after the deadlock may have been waited for in its cycle.
+        refused = [one for one in self._refused_keys if self._ours.ended[one] < self._ours.ended[step]]
+        witnesses = self._history.restarts(earlier + refused, keep_snapshots=False)
         return any(DEADLOCK in self._play(witness).answers for witness in witnesses)
 
     def _has_met_a_commit(self, step: int) -> bool:
