@@ -6,7 +6,8 @@ docs/transactions.md:
 - A statement that has waited may begin again. At the higher levels it keeps its snapshot, unless it waited for a table.
 - A key that exists is refused at once, unless an open transaction has removed it.
 - A foreign key accepts a parent that was committed after the snapshot.
-- NOWAIT reports the lock of a row that has also changed since the snapshot.
+- FOR KEY SHARE gets 40001 only if a key has changed, however the row was locked.
+- For NOWAIT and SKIP LOCKED, a row that is locked and has changed since the snapshot counts as locked.
 - At the higher levels, a transaction may get 40001 after another one has committed a change, and 40P01 while another
   one waits. At READ COMMITTED, PostgreSQL must have that error too.
 - SERIALIZABLE reads as REPEATABLE READ does, and the transactions that commit have a serial order.
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from functools import cached_property
+from itertools import permutations
 from typing import NamedTuple
 
 from tests.interleavings.playing import Answer, Outcome
@@ -25,7 +27,7 @@ from tests.interleavings.reference import Recorded
 from tests.interleavings.scenes import CONTROL, Scene, Step
 from tests.interleavings.witnesses import History, Witness
 
-CONFLICT, DEADLOCK, NO_PARENT, LOCKED = Answer("40001"), Answer("40P01"), Answer("23503"), Answer("55P03")
+CONFLICT, DEADLOCK, NO_PARENT = Answer("40001"), Answer("40P01"), Answer("23503")
 KEY_EXISTS = (Answer("23505"), Answer("23P01"), Answer("INSERT 0 0"))
 CHANGES = ("INSERT", "UPDATE", "DELETE", "MERGE")
 DDL = ("CREATE", "ALTER", "DROP", "TRUNCATE")
@@ -75,11 +77,13 @@ class Judge:
             return "a serial order"
         if first is None:
             return None
-        ours, theirs = self._ours.answers[first], self.theirs.answers[first]
+        theirs = self.theirs.answers[first]
         if theirs == NO_PARENT and self._follows_from_new_snapshots(settled):
             return "a foreign key accepts a parent that is newer than the snapshot"
-        if (ours, theirs) == (LOCKED, CONFLICT) and self._follows_from_new_snapshots(settled):
-            return "NOWAIT reports the lock of a row that has also changed"
+        if theirs == CONFLICT and self._has_met_a_lock(first) and self._follows_from_restarts([*settled, first]):
+            return "a row that is locked and has changed counts as locked"
+        if theirs == CONFLICT and self._has_shared_a_staying_key(first, settled):
+            return "FOR UPDATE is no change of a key"
         return None
 
     # ---- witnesses -------------------------------------------------------------------------------
@@ -153,23 +157,48 @@ class Judge:
             self._scene.level != "serializable" or self._is_serial(self._history.committed, settled)
         )
 
+    def _has_met_a_lock(self, step: int) -> bool:
+        """Whether a step that never waits has its answer of READ COMMITTED, and has it only by the others' locks."""
+        if not self._steps[step].sql.endswith(("NOWAIT", "SKIP LOCKED")):
+            return False
+        beside: Witness = [(one if one == step else None, self._steps[one]) for one in self._history.as_sent]
+        alone = self._history.after_others(step, "ROLLBACK", self._retries)
+        return self._answers_alike(beside, self._play(beside)) and not self._answers_alike(alone, self._play(alone))
+
+    def _has_shared_a_staying_key(self, step: int, settled: Collection[int]) -> bool:
+        """Whether PostgreSQL agrees with a FOR KEY SHARE, and with all else, once nobody locks FOR UPDATE."""
+        weakened = (
+            [(one, Step(session, sql.replace(" FOR UPDATE", " FOR NO KEY UPDATE"))) for one, (session, sql) in witness]
+            for witness in self._history.restarts(settled, keep_snapshots=True)
+        )
+        return self._steps[step].sql.endswith("FOR KEY SHARE") and self._is_proven(weakened, self._scene.level)
+
     def _may_demand_retry(self, step: int) -> bool:
         ours, error = self._ours, self._ours.answers[step]
         if self.theirs.answers[step] == error:
             return True
         if self._scene.level == "committed":
-            return error == DEADLOCK and self._postgres_deadlocks(step)
+            return error == DEADLOCK and self._has_only_real_deadlocks
         if error == DEADLOCK:
             others = [one for one in self._history.as_sent if one != step]
             return any(ours.sent[one] <= ours.ended[step] <= ours.ended[one] for one in others)
         return self._has_met_a_commit(step)
 
-    def _postgres_deadlocks(self, step: int) -> bool:
+    @cached_property
+    def _has_only_real_deadlocks(self) -> bool:
+        """The outcome does not tell in which order the victims of one moment fell, so each order is tried."""
+        answers, ended = self._ours.answers, self._ours.ended
+        return any(
+            all(answers[one] != DEADLOCK or self._postgres_deadlocks(one, order[:at]) for at, one in enumerate(order))
+            for order in map(list, permutations(self._retries))
+            if order == sorted(order, key=ended.__getitem__)
+        )
+
+    def _postgres_deadlocks(self, step: int, earlier: list[int]) -> bool:
         """Whether PostgreSQL has this deadlock too, after our earlier victims and under the other rules.
 
         Its victim may be another one.
         """
-        earlier = self._retries[: self._retries.index(step)]
         if self.theirs.answers.count(DEADLOCK) > len(earlier):
             return True
         # A key that was refused after the deadlock may have been waited for in its cycle.

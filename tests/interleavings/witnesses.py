@@ -66,7 +66,9 @@ class History:
         sent, ended = self._outcome.sent[step], self._outcome.ended[step]
         if step in settled:
             return [ended]
-        between = {self._outcome.ended[own[-1]] for own in self.transactions} & set(range(sent + 1, ended))
+        failed = [one for one, answer in enumerate(self._outcome.answers) if answer.failed]  # an error frees locks too
+        ends = [own[-1] for own in self.transactions] + failed
+        between = {self._outcome.ended[one] for one in ends} & set(range(sent + 1, ended))
         return [ended, sent, *sorted(between)]
 
     def after_others(self, step: int, ending: str, settled: Collection[int]) -> Witness:
