@@ -11,7 +11,7 @@ import pytest
 from shardforge.shard.calls.copy_messages import ReadIndex
 from shardforge.shard.copies import pending_keys
 from shardforge.shard.leader import resolution
-from shardforge.shard.leader.read_priority import PAUSE_SECONDS
+from shardforge.shard.leader.read_priority import PAUSE_SECONDS, STEP_PARTS
 from shardforge.shard.sharing import mirrors
 from shardforge.shard.state.command import Resolve
 from shardforge.sim.network import RAFT
@@ -32,7 +32,7 @@ def few_keys_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pending_keys, "KEYS_MAX", 20)
     monkeypatch.setattr(pending_keys, "CROWDED_KEYS", 40)
     monkeypatch.setattr(pending_keys, "CROWDED_KEYS_MAX", 2)
-    monkeypatch.setattr(resolution, "KEYS_A_STEP", 4)
+    monkeypatch.setattr(resolution, "KEYS_A_STEP", 6)
 
 
 def play_with(scene, sql: dict[str, int]) -> None:
@@ -109,7 +109,7 @@ def test_a_resolution_closes_no_mirror(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_resolution_pauses_only_for_reads_and_ends_beside_them(sql: dict[str, int], node: int) -> None:
     async def scene(s: Stage) -> None:
         reader, pending = await s.cluster.session(node), leader_of(s).pending
-        pauses = ROWS / resolution.KEYS_A_STEP * PAUSE_SECONDS
+        pauses = ROWS / resolution.KEYS_A_STEP * STEP_PARTS * PAUSE_SECONDS
         await s.writer.run(f"INSERT INTO a {FILL}")
         began = now()
         await until(lambda: not pending.commits)
@@ -118,7 +118,7 @@ def test_a_resolution_pauses_only_for_reads_and_ends_beside_them(sql: dict[str, 
         began = now()
         while pending.commits:
             await reader.run(BY_KEY)
-            await asyncio.sleep(0.003)  # a read at the leader takes no virtual time
+            await asyncio.sleep(0.02)  # a client pauses between its queries
         assert pauses / 2 < now() - began - alone < 2 * pauses
 
     play_with(scene, sql)

@@ -13,9 +13,11 @@ from shardforge.ids import TxnId
 from shardforge.ports import Clock
 from shardforge.shard.locks.pending import PendingCommit
 
-PAUSE_SECONDS: Final = 0.025
-QUIET_SECONDS: Final = 0.005
-"""A pause ends early when no read has come for this long."""
+PAUSE_SECONDS: Final = 0.008
+STEP_PARTS: Final = 3
+"""Beside reads, a step has a third of its keys, because a read may have to wait for a whole one."""
+RECENT_NS: Final = 50_000_000
+"""For this long after a read, more are expected. A client pauses between its queries."""
 
 
 class ReadPriority:
@@ -24,26 +26,25 @@ class ReadPriority:
     def __init__(self, clock: Clock) -> None:
         self.reads = 0
         """It rises whenever a leader of this process is read."""
+        self._seen = 0
+        self._expected_until_ns = 0
         self._clock = clock
         self._pausing = asyncio.Lock()
         self._waiting: list[TxnId] = []
 
-    def is_due(self, commit: PendingCommit | None, reads: int) -> bool:
-        """Whether a step should wait, because reads have come since that count. Who waits for its commit goes first."""
-        if commit is None:
-            return self.reads != reads
-        return (self.reads != reads or commit.is_scanned) and not commit.is_awaited
+    def is_due(self, commit: PendingCommit | None) -> bool:
+        """Whether the next step should wait, and be short. Whoever waits for its commit goes before the reads."""
+        now_ns = self._clock.monotonic_ns()
+        if self.reads != self._seen or (commit is not None and commit.is_scanned):
+            self._seen, self._expected_until_ns = self.reads, now_ns + RECENT_NS
+        return now_ns < self._expected_until_ns and (commit is None or not commit.is_awaited)
 
     async def pause(self, txn: TxnId, commit: PendingCommit | None) -> None:
         """Return when a transaction's next step may be proposed."""
         self._waiting.append(txn)
         try:
             async with self._pausing:
-                left, reads = PAUSE_SECONDS / len(set(self._waiting)), -1
-                while left > 0 and self.is_due(commit, reads):
-                    reads, began_ns = self.reads, self._clock.monotonic_ns()
-                    await self._clock.sleep(min(left, QUIET_SECONDS))
-                    left -= max(QUIET_SECONDS, (self._clock.monotonic_ns() - began_ns) / 1e9)
+                await self._clock.sleep(PAUSE_SECONDS / len(set(self._waiting)))
         finally:
             self._waiting.remove(txn)
         if commit is not None:

@@ -13,6 +13,7 @@ from functools import partial
 from shardforge.ids import TxnId
 from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.read_priority import STEP_PARTS
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Outcome, Resolve
 
@@ -38,15 +39,13 @@ class Resolution:
         self._early: set[bytes] = set()
         """The keys that were ordered early: others may have intents on them by now."""
         self._under_way = 0
-        self._reads = leader.priority.reads
-        """The count of reads when the last step was applied."""
 
     def begin(self, *, deferred: bool = True) -> None:
         """Order the first step, with the next command if it may wait for one. For few keys that is all."""
         commit = self._commit()
         if commit is not None and len(self._keys) > self._step_keys:
             commit.resolve_first = self.first
-        self._step(self._leader.defer if deferred else self._leader.propose)
+        self._step(self._leader.defer if deferred else self._leader.propose, self._step_keys)
         self._end_if_done()
 
     def first(self, keys: Collection[bytes]) -> None:
@@ -59,10 +58,10 @@ class Resolution:
     def _commit(self) -> PendingCommit | None:
         return self._leader.pending.commits.get(self._txn)
 
-    def _step(self, order: Callable[[Resolve, Callable[[Outcome], None]], None]) -> None:
+    def _step(self, order: Callable[[Resolve, Callable[[Outcome], None]], None], count: int) -> None:
         while self._at < len(self._keys):
-            keys = self._keys[self._at : self._at + self._step_keys]
-            self._at += self._step_keys
+            keys = self._keys[self._at : self._at + count]
+            self._at += count
             if self._early:
                 keys = [key for key in keys if key not in self._early]
             if keys:
@@ -92,15 +91,14 @@ class Resolution:
 
     def _go_on(self, commit: PendingCommit | None) -> None:
         leader = self._leader
-        before, self._reads = self._reads, leader.priority.reads
-        if self._at < len(self._keys) and leader.priority.is_due(commit, before):
+        if self._at < len(self._keys) and leader.priority.is_due(commit):
             _ = leader.tasks.spawn(self._step_after_pause(commit))
         else:
-            self._step(leader.propose)
+            self._step(leader.propose, self._step_keys)
 
     async def _step_after_pause(self, commit: PendingCommit | None) -> None:
         await self._leader.priority.pause(self._txn, commit)
-        self._step(self._leader.propose)
+        self._step(self._leader.propose, max(1, self._step_keys // STEP_PARTS))
         self._end_if_done()
 
     def _end_if_done(self) -> None:

@@ -18,6 +18,7 @@ from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.read_priority import STEP_PARTS
 from shardforge.shard.leader.recovery import readable_intents
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.state.command import Outcome, Resolve
@@ -36,9 +37,9 @@ class SpanResolution:
         self._under_way: dict[asyncio.Future[None], list[bytes]] = {}
         self._ordered: set[bytes] = set()
         """The keys that are ordered, and whose intents the present step may still have seen."""
-        self._reads = leader.priority.reads
+        self._step_keys = resolution.KEYS_A_STEP
         self._unpaused = 0
-        """The keys that were resolved since `_reads` was counted."""
+        """The keys that were resolved since a pause was last considered."""
 
     def begin(self) -> None:
         """Go on in a task of the tenure."""
@@ -66,15 +67,16 @@ class SpanResolution:
         await (asyncio.wait(list(self._under_way)) if self._under_way else yield_now())
         self._leader.check()
         self._spans.drop_below(reached)
-        await self._let_reads_pass(resolution.KEYS_A_STEP if reached < end else len(keys))
+        await self._let_reads_pass(self._step_keys if reached < end else len(keys))
 
     async def _let_reads_pass(self, count: int) -> None:
         """Small spans make short steps, so several of those share a pause."""
         priority = self._leader.priority
         self._unpaused += count
-        if 2 * self._unpaused >= resolution.KEYS_A_STEP and self._spans.bounds:
-            before, self._reads, self._unpaused = self._reads, priority.reads, 0
-            if priority.is_due(self._commit, before):
+        if 2 * self._unpaused >= self._step_keys and self._spans.bounds:
+            self._step_keys, self._unpaused = resolution.KEYS_A_STEP, 0
+            if priority.is_due(self._commit):
+                self._step_keys = max(1, resolution.KEYS_A_STEP // STEP_PARTS)
                 await priority.pause(self._txn, self._commit)
 
     def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
@@ -82,7 +84,7 @@ class SpanResolution:
         span = self._leader.descriptor.span
         if span.start <= start and end <= span.end:
             with suppress(DamageError):  # the other way reads what it can
-                some, reached = self._leader.try_intents(start, end, resolution.KEYS_A_STEP, resolution.BYTES_A_STEP)
+                some, reached = self._leader.try_intents(start, end, self._step_keys, resolution.BYTES_A_STEP)
                 if reached > start:
                     return [key for key, intent in some if intent.txn == self._txn], reached
         keys: list[bytes] = []
@@ -91,7 +93,7 @@ class SpanResolution:
             if intent.txn == self._txn:
                 keys.append(key)
             size += len(intent.value or b"")
-            if seen >= resolution.KEYS_A_STEP or size >= resolution.BYTES_A_STEP:
+            if seen >= self._step_keys or size >= resolution.BYTES_A_STEP:
                 return keys, key + b"\x00"
         return keys, end
 
