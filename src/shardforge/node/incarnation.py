@@ -54,6 +54,10 @@ from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store, join_store
 
 
+def _statements(instance: Instance) -> int:
+    return sum(way.taken for way in instance.telemetry.ways.values())
+
+
 def _columnar(
     instance: Instance, config: ColumnsConfig, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
 ) -> ColumnarQueries:
@@ -146,7 +150,9 @@ class Incarnation:
         budget.users["transactions"] = lambda: store.coordinator.memory.used
         budget.users["vectors"] = lambda: vectors.memory
         budget.users["workers"] = lambda: workers.memory
-        examiner = Examiner(store, catalog, partial(summarize, instance), further)
+        examiner = Examiner(
+            store, catalog, partial(summarize, instance), further, clock, partial(_statements, instance)
+        )
         instance.renewer = renewer = Renewer(store, catalog, clock, examiner, enabled=config.sql.auto_analyze)
         if config.columns.enabled:
             instance.columnar = _columnar(instance, config.columns, store, workers, renewer, machine)

@@ -13,8 +13,10 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
+from shardforge.ports import Clock
 from shardforge.rpc.calls import Method
 from shardforge.rpc.retry import is_unanswered
+from shardforge.scheduler.background import Background
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.descriptors import Table
@@ -60,13 +62,21 @@ class Examiner:
     """One process's side of the examinations."""
 
     def __init__(
-        self, store: Store, catalog: CatalogStore, summarize: Summarize, further: Callable[[], Collection[NodeId]]
+        self,
+        store: Store,
+        catalog: CatalogStore,
+        summarize: Summarize,
+        further: Callable[[], Collection[NodeId]],
+        clock: Clock,
+        statements: Callable[[], int],
     ) -> None:
-        """`further` gives the further processes of this one's machine."""
+        """`further` gives the further processes of this one's machine. `statements` counts this one's."""
         self._store = store
         self._catalog = catalog
         self._summarize = summarize
         self._further = further
+        self._clock = clock
+        self._statements = statements
         self._unanswered = 0
         """The number of orders that got no answer. After each, the next process is asked."""
         store.membership.calls.answer(EXAMINE, self._on_order)
@@ -92,7 +102,8 @@ class Examiner:
         table = None if snapshot is None else snapshot.table_by_id(order.table_id)
         if table is None or table.version != order.version:
             raise ConsensusError("the table has changed since its sample was ordered", "40001")
-        return await preemptible(self._examine_here(order.database_id, table, order.changed, order.only))
+        work = preemptible(self._examine_here(order.database_id, table, order.changed, order.only))
+        return await Background(work, self._clock, self._statements)
 
     async def _examine_here(
         self, database_id: int, table: Table, changed: list[bytes] | None, only: tuple[int, ...]
