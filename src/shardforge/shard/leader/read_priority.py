@@ -43,8 +43,11 @@ class ReadPriority:
         """Return when a transaction's next step may be proposed."""
         self._waiting.append(txn)
         try:
-            async with self._pausing:
+            await self._pausing.acquire()
+            try:
                 await self._clock.sleep(PAUSE_SECONDS / len(set(self._waiting)))
+            finally:
+                self._pausing.release()
         finally:
             self._waiting.remove(txn)
         if commit is not None:
