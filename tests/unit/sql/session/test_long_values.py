@@ -6,6 +6,7 @@ import random
 from typing import Any
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.parse import parse
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -50,7 +51,8 @@ async def _outcome(session: Session, text: str, *, by_rows: bool, types: Any = (
     """The parameters' types and the rows of a statement that is rolled back; or its error."""
     await run(session, "BEGIN")
     try:
-        prepared = session.prepare_parsed(parse(text)[0], types) if by_rows else session.prepare(text, types)
+        prepare, given = (session.prepare_parsed, parse(text)[0]) if by_rows else (session.prepare, text)
+        prepared = await run_preemptible(prepare, given, types)  # after an error it may wait for the catalog
         assert prepared is not None
         rows, tag = await session.fetch_all(await session.run(prepared, params))
         return prepared.described_types, [(c.type, c.typmod) for c in prepared.columns or ()], repr(list(rows)), tag
