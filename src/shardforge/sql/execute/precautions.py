@@ -64,9 +64,9 @@ def precautions_for(root: nodes.Node) -> Precautions:
 
 
 def _may_change_keys(update: nodes.Update) -> bool:
-    """Rows with BEFORE triggers get the stronger lock at once, so they do not count."""
+    """A view has no keys. Rows with BEFORE triggers get the stronger lock at once, so they do not count."""
     change = update.change
-    if change.partitions is None and has_before(change.table, UPDATE):
+    if change.table.is_view or (change.partitions is None and has_before(change.table, UPDATE)):
         return False
     return not updates_independently(change, frozenset(dict(update.statement.assignments)))
 
