@@ -12,7 +12,7 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.scheduler.yielding import preemptible
+from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.leader.watches import Watcher
 from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.session import Session
@@ -86,7 +86,7 @@ async def run_text(session: Session, sql: str) -> tuple[list[list[str | None]], 
     """The rows of a statement as PostgreSQL's text, and its columns' types."""
     session.begin_statement(sql)
     try:
-        prepared = session.prepare(sql)
+        prepared = await run_preemptible(session.prepare, sql)
         assert prepared is not None, "a statement"
         outcome = await preemptible(session.run(prepared))
         rows, _ = await preemptible(session.fetch_all(outcome))

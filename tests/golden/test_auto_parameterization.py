@@ -20,6 +20,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, run_text, running_node, session_of
 from tests.slow import slow_after
@@ -96,7 +97,7 @@ class _Stopped:
 async def _outcome(session: Session, sql: str) -> Any:
     try:
         rows, types = await run_text(session, sql)
-        prepared = session.prepare(sql)
+        prepared = await run_preemptible(session.prepare, sql)
         names = [c.name for c in prepared.columns or ()] if prepared is not None else []
         return sorted(rows, key=repr), types, names
     except DatabaseError as error:
@@ -124,8 +125,8 @@ async def _outcomes(statements: list[str], change: Callable[[str], str] | None) 
         for sql in statements:
             if change is not None:
                 try:
-                    session.prepare(change(sql))
-                    known = session.prepare(sql)
+                    await run_preemptible(session.prepare, change(sql))
+                    known = await run_preemptible(session.prepare, sql)
                     lifted += known is not None and known.constants is not None
                 except DatabaseError:
                     pass  # It fails again below.
