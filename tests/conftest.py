@@ -15,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
+from shardforge import limits
 from shardforge.adapters import logs
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.telemetry.counters import COMPILED
@@ -80,6 +81,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if repeats := int(os.environ.get("TEST_REPEATS", "0")):
         metafunc.fixturenames.append("repetition")
         metafunc.parametrize("repetition", range(repeats))
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """A failure shows the small limits, if there are any."""
+    item.add_report_section("setup", "limits", limits.report())
 
 
 def pytest_configure() -> None:

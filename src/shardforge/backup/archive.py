@@ -30,6 +30,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.backup import blocks
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
@@ -41,13 +42,13 @@ from shardforge.txn.feeds.history import Wanted
 
 FORMAT: Final = 1
 HEADER: Final = "shardforge-backup.json"
-RELIST_SECONDS: Final = 600
+RELIST_SECONDS: Final = limits.declare(__name__, "RELIST_SECONDS", 600, small=3)
 """The whole place is listed again when its newest backup has become this much later. Only that shows what others have
 done to earlier backups."""
 
-_TAIL_BYTES: Final = 64 << 10
+_TAIL_BYTES: Final = limits.declare(__name__, "_TAIL_BYTES", 64 << 10, small=128)
 """Read of a file at once, as its index is there."""
-_READ_AT_ONCE: Final = 16
+_READ_AT_ONCE: Final = limits.declare(__name__, "_READ_AT_ONCE", 16, small=2)
 _UNREADABLE: Final = ("XX001", "42501")
 """Errors that concern one object, such as a damaged or an archived one. Others may concern the whole place."""
 

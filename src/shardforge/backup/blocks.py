@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import google_crc32c
 import msgspec
 
+from shardforge import limits
 from shardforge.encoding.compression import FrameError, compressed, decompressed
 from shardforge.errors import QueryError, StorageError
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 KEY_BYTES_MIN: Final = 32
-FILE_BYTES: Final = 24 << 20
+FILE_BYTES: Final = limits.declare(__name__, "FILE_BYTES", 24 << 20, small=1500)
 """A file ends with the block that reaches this. So it fits into memory that the heap uses again."""
 _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"

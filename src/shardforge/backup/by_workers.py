@@ -14,6 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Final
 
+from shardforge import limits
 from shardforge.backup.cluster import NO_WORKER, Page
 from shardforge.backup.plan import Plan
 from shardforge.errors import DatabaseError, NetworkError, StorageError
@@ -32,8 +33,8 @@ from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History, Place, Wanted
 
-PAGE_BYTES: Final = 4 << 20
-SMALL_BYTES: Final = 2 << 20
+PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 4 << 20, small=600)
+SMALL_BYTES: Final = limits.declare(__name__, "SMALL_BYTES", 2 << 20, small=512)
 """A smaller shard or restore takes less time in the node than a worker needs to start."""
 SMALL_BYTES_IN_PLACE: Final = 512
 """The same limit where no process is started, as in the simulator."""

@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.backup.plan import Selection
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
@@ -21,12 +22,12 @@ from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
 NO_WORKER = "53400"
 """The SQLSTATE of a page for which the node has no worker now. It is sent again until there is one."""
-PROTECTION_SECONDS = 900.0
+PROTECTION_SECONDS = limits.declare(__name__, "PROTECTION_SECONDS", 900.0, small=5.0)
 """How long old versions are kept for a backup that is not heard of."""
 DELETIONS_SECONDS = 35 * 86400.0
 """How long deleted keys are remembered for the next backup."""
 NO_TIMESTAMP = Timestamp(0)
-PAGE_BYTES = 1 << 20
+PAGE_BYTES = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=300)
 """A page ends with the pair that reaches this."""
 
 

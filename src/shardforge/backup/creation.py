@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge import __version__
+from shardforge import __version__, limits
 from shardforge.backup import holds
 from shardforge.backup.archive import FORMAT, Archive, Backup, File, Started, Survey, chain, id_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter
@@ -49,7 +49,7 @@ from shardforge.scheduler.heap import reuse_large_blocks
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
-FULL_SECONDS: Final = 7 * 86400
+FULL_SECONDS: Final = limits.declare(__name__, "FULL_SECONDS", 7 * 86400, small=10)
 """After this long a backup is a full one again, so that older ones can go."""
 OTHERS_SECONDS: Final = 7 * 86400
 """A backup that another machine has not finished is removed after this long."""

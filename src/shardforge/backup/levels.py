@@ -16,15 +16,16 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby, takewhile
 from typing import Final, NamedTuple
 
+from shardforge import limits
 from shardforge.backup.archive import Backup
 
-FAN_IN: Final = 16
+FAN_IN: Final = limits.declare(__name__, "FAN_IN", 16, small=2)
 LAST_LEVEL: Final = 3
 """The level that the end of a closed run gets. A week of backups at ten seconds reaches no higher one."""
-CHAIN_MAX: Final = 24
+CHAIN_MAX: Final = max(6, FAN_IN * 3 // 2)
 """A chain ends with at most this many backups that were not merged. It has at most four times as many in all."""
 CHANGES_SHARE: Final = 4
-CHANGES_BYTES_MIN: Final = 1 << 30
+CHANGES_BYTES_MIN: Final = limits.declare(__name__, "CHANGES_BYTES_MIN", 1 << 30, small=2000)
 """A chain ends when its changes exceed both this size and that many times its full backup."""
 
 

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from shardforge import __version__
+from shardforge import __version__, limits
 from shardforge.backup.archive import FORMAT, Archive, Backup, File, Survey, id_of, superseded, timeline_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter, Pairs, damaged
 from shardforge.backup.checking import problem_of
@@ -30,9 +30,9 @@ from shardforge.backup.levels import Merge, next_merge
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 
-GRACE_SECONDS: Final = 300
+GRACE_SECONDS: Final = limits.declare(__name__, "GRACE_SECONDS", 300, small=2)
 """Parts stay until the newest backup is this much later than their merge, so that few readers have to look again."""
-_STEP_PAIRS: Final = 256
+_STEP_PAIRS: Final = limits.declare(__name__, "_STEP_PAIRS", 256, small=4)
 """One sort takes this many pairs of each part at most, as it holds the interpreter."""
 REST_IN_A_NODE: Final = 6.0
 """In a node, a merge rests this many times as long as it has sorted. The event loop waits for a thread that sorts."""

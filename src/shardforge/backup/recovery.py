@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from shardforge import limits
 from shardforge.backup.archive import Archive
 from shardforge.backup.cluster import NO_WORKER, Cluster, Landing
 from shardforge.backup.gauge import Gauge, Progress, silent
@@ -29,10 +30,10 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.rpc.retry import retry
 
-BLOCKS_BYTES: Final = 6 << 20
+BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
 """A page of blocks ends when it has reached this size. Each one becomes a file."""
-PAGE_ROWS: Final = 2000
-PAGE_BYTES: Final = 1 << 20
+PAGE_ROWS: Final = limits.declare(__name__, "PAGE_ROWS", 2000, small=5)
+PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=400)
 """These two limit a page of rows, which takes a node of release 0.4.0 a few milliseconds."""
 UNDER_WAY: Final = 3
 """This many pages are on their way to the cluster."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
+from shardforge import limits
 from shardforge.backup.cluster import Page
 from shardforge.errors import TransactionError
 from shardforge.txn.feeds.history import Wanted
 
-PART_BYTES: Final = 8 << 20
+PART_BYTES: Final = limits.declare(__name__, "PART_BYTES", 8 << 20, small=200)
 LISTS_MAX: Final = 16
 """This many lists may be under way; an older one was given up."""
 

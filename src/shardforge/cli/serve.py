@@ -13,6 +13,7 @@ from time import perf_counter
 import typer
 import uvloop
 
+from shardforge import limits
 from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.collector import collection_times, keep_collections_short, keep_frozen_garbage_small
 from shardforge.adapters.files import allow_many_files
@@ -38,6 +39,8 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
     `ready` is called once, when the node runs. Raises DatabaseError.
     """
     speak_early()
+    if limits.CHOICE:
+        log.warning("this node is slow, and only fit for tests: %s", limits.report())
     allow_deep_statements()
     files = allow_many_files()
     if config.sql.max_connections > files // 2:

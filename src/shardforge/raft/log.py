@@ -14,11 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from shardforge import limits
 from shardforge.raft.log_storage import LogStorage
 from shardforge.raft.messages import Entry, EntryKind, Snapshot
 
-_PAGE_BYTES = 1 << 20
-_KEPT_MAX = 4096
+_PAGE_BYTES = limits.declare(__name__, "_PAGE_BYTES", 1 << 20, small=300)
+_KEPT_MAX = limits.declare(__name__, "_KEPT_MAX", 4096, small=4)
 """How many durable entries may wait in memory for the state machine."""
 
 

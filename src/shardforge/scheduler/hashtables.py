@@ -14,13 +14,14 @@ from math import log2
 from sys import getsizeof
 from typing import Any, Final, TypeVar
 
+from shardforge import limits
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import ROWS, each, free_later, yield_point
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-KEYS_MAX: Final = 80_000
+KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 80_000, small=8)
 """The most keys of one dictionary. It would be resized at 87,382."""
 PARTS: Final = 256
 SLOTS: Final = 16_381

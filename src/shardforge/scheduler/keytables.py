@@ -10,11 +10,12 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, Generic, TypeVar, final
 
+from shardforge import limits
 from shardforge.scheduler.hashtables import OWNERS, SLOTS, Divided
 
 V = TypeVar("V")
 
-KEYS_MAX: Final = 40_000
+KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 40_000, small=8)
 """The most keys of the first dictionary. It would be resized at 43,691."""
 _NO_PARTS: Final[list[Any]] = []
 

@@ -24,6 +24,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_point
@@ -32,16 +33,16 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair, Reader, Write
 
 NOTES_MAX: Final = 512
-PAGE_BYTES: Final = 32 << 10
+PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 32 << 10, small=400)
 """Notes become a page when they reach this size, or `NOTES_MAX`."""
 PAGES_MAX: Final = 64
-KEYS_MAX: Final = 2048
+KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 2048, small=4)
 """The keys of a larger batch are noted by their common prefixes."""
 KEY_BYTES: Final = 96
 """A longer key is noted by this prefix."""
 _PLACE_BYTES: Final = 9
 """A prefix of this length still names a table's index."""
-_SURVEYED_MAX: Final = 4096
+_SURVEYED_MAX: Final = limits.declare(__name__, "_SURVEYED_MAX", 4096, small=8)
 """Notes that begin in an engine with fewer pairs learn their floor from these pairs."""
 
 _HEAD: Final = mvcc.NOTES[0]

@@ -14,7 +14,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from typing import Final
 
-GAPS_MAX: Final = 512
+from shardforge import limits
+
+GAPS_MAX: Final = limits.declare(__name__, "GAPS_MAX", 512, small=4)
 """At this number, gaps that touch are joined, and only half as many are kept: those that were used last."""
 YOUNG_NOTES: Final = 4
 """The last gaps are not joined to their neighbours: readers whose snapshot is a moment old could then use neither."""

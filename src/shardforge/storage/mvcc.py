@@ -33,6 +33,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
+from shardforge import limits
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.storage.engine import Engine, Outline, Pair, Reader, Write
@@ -53,10 +54,10 @@ _TOP: Final = (1 << 64) - 1
 _AFTER_OLDEST: Final = b"\xff" * 9
 _NEWEST: Final = bytes(8)
 
-PORTION_BYTES: Final = 1 << 20
+PORTION_BYTES: Final = limits.declare(__name__, "PORTION_BYTES", 1 << 20, small=400)
 """A scan yields after this many bytes. A row that is larger comes alone."""
 
-LOOKED_AT_ONCE: Final = 256
+LOOKED_AT_ONCE: Final = limits.declare(__name__, "LOOKED_AT_ONCE", 256, small=4)
 """Versions that a scan passes before others run."""
 
 KINDS: Final = (b"v", b"i", b"c", b"t", b"f")

@@ -10,19 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
+from shardforge import limits
 from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair, Walk
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
-STEPS: Final = 8
+STEPS: Final = limits.declare(__name__, "STEPS", 8, small=2)
 """Where this many pairs in a row are of no use, a seek is quicker than more steps."""
 SEEKS_MAX: Final = 15
 """Where key after key has needed that seek, up to this many further keys get it at once. Then steps are tried again."""
-PASSED_MIN: Final = 32
+PASSED_MIN: Final = limits.declare(__name__, "PASSED_MIN", 32, small=2)
 """Fewer versions between two rows make no gap that is worth a note."""
-LOOKED_MAX: Final = 1024
+LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 1024, small=8)
 """A read ends with the key that brings the versions it has looked at to this number: less than a millisecond."""
 PROBE_ROWS: Final = 2
 """A scan among other tables' rows reads this many after a seek. It doubles them until it meets a long run."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.messages import NO_LOCKS, Reads
@@ -17,7 +18,7 @@ from shardforge.txn.row_locks import current_shards
 if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
-READS_A_CALL: Final = 2_000
+READS_A_CALL: Final = limits.declare(__name__, "READS_A_CALL", 2_000, small=2)
 
 
 class Attempt:

@@ -7,6 +7,7 @@ from contextlib import aclosing, closing, suppress
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.replica.reader import VersionReader
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.reader import Reader
 
-KEYS_A_TURN = 1024
+KEYS_A_TURN = limits.declare(__name__, "KEYS_A_TURN", 1024, small=4)
 """Keys that are counted before others run."""
 
 

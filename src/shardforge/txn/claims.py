@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
+from shardforge import limits
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.claim_messages import LockClaims
 from shardforge.shard.calls.messages import LockWaitPolicy, MovedError
@@ -26,9 +27,9 @@ from shardforge.txn.rows import HeldLock, WaitPolicy
 from shardforge.txn.transaction import Transaction
 from shardforge.versions import ClusterVersion
 
-CLAIMS_MAX: Final = 4096
+CLAIMS_MAX: Final = limits.declare(__name__, "CLAIMS_MAX", 4096, small=8)
 """A transaction with this many claims takes further guards exclusively, because claims cannot be escalated."""
-CLAIMS_A_GUARD: Final = 256
+CLAIMS_A_GUARD: Final = limits.declare(__name__, "CLAIMS_A_GUARD", 256, small=2)
 """A wildcard stands for a transaction's further values under one guard. Each rival would have to compare them all."""
 VALUE_BYTES_MAX: Final = 1024
 """A wildcard stands for a larger value."""

@@ -52,7 +52,7 @@ from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Ve
 from shardforge.shard.client.client import ShardClient, call_all
 from shardforge.shard.client.door import LocalDecision
 from shardforge.shard.leader.local import VERDICT_SECONDS, lost_locks
-from shardforge.shard.state.weights import are_small, fits_one_command
+from shardforge.shard.state.weights import DENSE, LARGE, are_small, fits_one_command
 from shardforge.txn.attempt import Attempt, is_large
 from shardforge.txn.bulk.loaded import announce_loaded, stage
 from shardforge.txn.bulk.streamed import Streamed
@@ -63,10 +63,6 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
 
-LARGE: Final = 4_000
-"""A transaction with more writes than this streams them first, so that its commit does not hold up the others."""
-DENSE: Final = 16_000
-"""A *dense* transaction has up to this many writes, and does not stream them (`CommitProcess._is_dense`)."""
 ASK_AGAIN_SECONDS: Final = 0.2
 
 A = TypeVar("A", bound=Answer)

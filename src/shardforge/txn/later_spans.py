@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import settle
@@ -20,7 +21,7 @@ from shardforge.shard.client.router import Router
 from shardforge.shard.sharing.copies import Copies
 from shardforge.txn.scan import CHUNK_MAX, Chunk
 
-SHARDS_MAX: Final = 16
+SHARDS_MAX: Final = limits.declare(__name__, "SHARDS_MAX", 16, small=2)
 """This many shards are asked ahead, each for one page."""
 
 _Ended: TypeAlias = asyncio.Future[Scanned | DatabaseError]

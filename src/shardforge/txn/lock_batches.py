@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from shardforge import limits
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.lock_messages import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
@@ -18,7 +19,7 @@ from shardforge.txn.rows import Locked, WaitPolicy
 if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
-_PREFETCH_KEYS_MIN: Final = 64
+_PREFETCH_KEYS_MIN: Final = limits.declare(__name__, "_PREFETCH_KEYS_MIN", 64, small=2)
 """When at least this number of rows is locked at once, their newest versions are first read in one batch."""
 
 

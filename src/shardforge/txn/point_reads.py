@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
 from shardforge.shard.calls.messages import Done, ReadKeys
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
 
-KEYS_A_CALL: Final = 1_000
+KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 1_000, small=3)
 
 
 def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:

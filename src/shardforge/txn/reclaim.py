@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from typing import Final
 
+from shardforge import limits
 from shardforge.ids import ShardId, TxnId
 from shardforge.shard.calls.messages import Location, MovedError
 from shardforge.shard.leader.reclaim import ReclaimedLock
@@ -12,7 +13,7 @@ from shardforge.shard.state.descriptor import Span
 from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 
-KEYS_A_PAGE: Final = 4_000
+KEYS_A_PAGE: Final = limits.declare(__name__, "KEYS_A_PAGE", 4_000, small=2)
 """This many locks are looked at for one answer."""
 
 

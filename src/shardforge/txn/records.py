@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.waiting import Signal
@@ -18,9 +19,9 @@ from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.leader.orphans import pending_in
 
 SECONDS: Final = 10.0
-RECORDS_MAX: Final = 2_000
+RECORDS_MAX: Final = limits.declare(__name__, "RECORDS_MAX", 2_000, small=4)
 """This many records are removed without waiting for their time."""
-RECORDS_A_CALL: Final = 500
+RECORDS_A_CALL: Final = limits.declare(__name__, "RECORDS_A_CALL", 500, small=2)
 
 
 class SpentRecords:

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
@@ -46,9 +47,9 @@ if TYPE_CHECKING:
 
 FREED_SECONDS: Final = 0.2
 """How long a client waits for a leader to free a few locks. The call goes on afterwards."""
-KEYS_A_CALL: Final = 256
+KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 256, small=3)
 """The newest versions of this many keys are read together, in a millisecond or two."""
-VERSIONS_BYTES_MAX: Final = 512 * 1024
+VERSIONS_BYTES_MAX: Final = limits.declare(__name__, "VERSIONS_BYTES_MAX", 512 * 1024, small=400)
 """A transaction forgets the versions of its locked rows when they take more memory than this."""
 _VERSION_OVERHEAD: Final = 120
 

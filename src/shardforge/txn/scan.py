@@ -5,15 +5,16 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Final, TypeAlias
 
+from shardforge import limits
 from shardforge.ids import Bounds
 
-CHUNK_MIN: Final = 64
-CHUNK_MAX: Final = 1024
+CHUNK_MAX: Final = limits.declare(__name__, "CHUNK_MAX", 1024, small=8)
+CHUNK_MIN: Final = max(2, CHUNK_MAX // 16)
 
 Chunk: TypeAlias = list[tuple[bytes, bytes]]
 
 UNLIMITED: Final = 1 << 50
-HEADS_BYTES: Final = 16 << 20
+HEADS_BYTES: Final = limits.declare(__name__, "HEADS_BYTES", 16 << 20, small=400)
 """No further span is read for `heads` after this many bytes."""
 
 

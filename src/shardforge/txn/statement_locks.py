@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
+from shardforge import limits
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.lock_messages import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
@@ -25,7 +26,7 @@ from shardforge.txn.row_locks import Serial
 from shardforge.txn.rows import Isolation, WaitPolicy
 from shardforge.txn.transaction import Transaction
 
-REFERENCED_MAX: Final = 4096
+REFERENCED_MAX: Final = limits.declare(__name__, "REFERENCED_MAX", 4096, small=2)
 """This many rows that foreign keys refer to are locked together, and remembered."""
 
 NEW: Final = PLAIN[LockStrength.UPDATE]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from shardforge import limits
 from shardforge.backup.blocks import FILE_BYTES
 from shardforge.backup.cluster import beside_protection, full_protection, scheduled_protection
 from shardforge.ids import Timestamp
@@ -13,7 +14,7 @@ from shardforge.shard.timeline.horizon import ProtectedTimestamp
 RETRY_SECONDS_MAX: Final = 30.0
 LASTING_SECONDS: Final = 60.0
 """The pause after an error that only an operator can end."""
-PRUNE_SECONDS: Final = 60.0
+PRUNE_SECONDS: Final = limits.declare(__name__, "PRUNE_SECONDS", 60.0, small=2.0)
 """A place is pruned after a backup, but not more often than this."""
 CHORE_SECONDS_MIN: Final = 10.0
 CHORE_SECONDS_MAX: Final = 600.0

@@ -13,6 +13,7 @@ from bisect import insort
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.ids import INFINITY, NodeId
 from shardforge.ports import Clock
 from shardforge.shard.calls.copy_messages import Lent
@@ -29,9 +30,9 @@ from shardforge.storage.newest_cache import Entry, NewestCache
 
 CATCH_UPS_MAX: Final = 3
 """Each catch-up is repeated if the owner has flushed or compacted meanwhile."""
-BEHIND_KEYS_MAX: Final = 4_000
+BEHIND_KEYS_MAX: Final = limits.declare(__name__, "BEHIND_KEYS_MAX", 4_000, small=4)
 """Beyond this, the mirror counts as behind in all keys."""
-BEHIND_BYTES_MAX: Final = 4 << 20
+BEHIND_BYTES_MAX: Final = limits.declare(__name__, "BEHIND_BYTES_MAX", 4 << 20, small=1000)
 """Catching up with more would keep the event loop, so the mirror is given up."""
 
 

@@ -6,15 +6,16 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.calls.copy_messages import Footprints, Running
 from shardforge.shard.locks.footprint import overlaps
 from shardforge.shard.locks.pending import Pending, PendingCommit
 
-KEYS_MAX: Final = 1_000
+KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 1_000, small=2)
 """A commit with more keys does not list them."""
-CROWDED_KEYS: Final = 2_000
-CROWDED_KEYS_MAX: Final = 100
+CROWDED_KEYS: Final = limits.declare(__name__, "CROWDED_KEYS", 2_000, small=4)
+CROWDED_KEYS_MAX: Final = max(1, KEYS_MAX // 10)
 """The limit while a shard has more than `CROWDED_KEYS` pending keys, because every reader pays for all the lists."""
 
 

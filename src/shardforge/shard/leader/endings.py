@@ -11,6 +11,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.chunks import Pile
@@ -25,7 +26,7 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Forget, KeyValue, Link, Outcome
 from shardforge.shard.state.weights import size_of
 
-STEP: Final = 1_000
+STEP: Final = limits.declare(__name__, "STEP", 1_000, small=2)
 """One step of a large transaction's work looks at so many keys: a few milliseconds."""
 
 

@@ -15,11 +15,12 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.shard.replica.proposals import Done
 from shardforge.shard.state.command import Assemble, Command, Fragment, Outcome, Prepare, Writing
 from shardforge.storage import mvcc
 
-FRAGMENT_BYTES = 1 << 20
+FRAGMENT_BYTES = limits.declare(__name__, "FRAGMENT_BYTES", 1 << 20, small=1000)
 """A value of up to two fragments stays in its command."""
 UNDER_WAY: Final = 2
 """More fragments of one value do not stand before others' commands."""

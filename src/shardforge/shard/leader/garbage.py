@@ -24,6 +24,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from shardforge import limits
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
 
 INTERVAL_SECONDS = 0.5
-KEYS_PER_COMMAND = 250
+KEYS_PER_COMMAND = limits.declare(__name__, "KEYS_PER_COMMAND", 250, small=5)
 """Looking them up and removing them takes some milliseconds, in which nobody else runs."""
 PAUSE_SECONDS = 0.01
 """Between two commands, when there is much to collect."""
@@ -50,14 +51,14 @@ QUEUE_MAX = 20_000
 """Beyond so many entries a shard's retention gives way; snapshots in use never do."""
 OVERDUE_MAX = 100_000
 """The queues of a process may exceed `QUEUE_MAX` by this many entries together. Then the longest becomes a sweep."""
-ENTRIES_MAX = 500_000
+ENTRIES_MAX = limits.declare(__name__, "ENTRIES_MAX", 500_000, small=40)
 """It also does when they hold this many in all, some 100 MB. Only many busy shards reach that."""
-STONES_MAX = 40_000
+STONES_MAX = limits.declare(__name__, "STONES_MAX", 40_000, small=10)
 """Beyond this many stones the oldest ones are lifted early."""
 FOLLOWERS_US = 5_000_000
 """Nor do the last few seconds, which other nodes read at closed timestamps."""
-SORTED_A_TURN = 4000
-SWEEP_PAIRS = 2000
+SORTED_A_TURN = limits.declare(__name__, "SORTED_A_TURN", 4000, small=5)
+SWEEP_PAIRS = limits.declare(__name__, "SWEEP_PAIRS", 2000, small=20)
 SWEEP_PAUSE_SECONDS = 0.1
 """Between two steps of a sweep that finds little."""
 TICK_SECONDS = 6.0

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
+from shardforge import limits
 from shardforge.errors import DatabaseError, TransactionError, declared_dead, disk_full
 from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.keytables import KeyTable
@@ -57,9 +58,9 @@ if TYPE_CHECKING:
 
 A = TypeVar("A", bound=Answer)
 
-LOCKS_A_TURN: Final = 2048
+LOCKS_A_TURN: Final = limits.declare(__name__, "LOCKS_A_TURN", 2048, small=2)
 """Locks taken, or released, before others run."""
-OCCUPYING: Final = 10_000
+OCCUPYING: Final = limits.declare(__name__, "OCCUPYING", 10_000, small=10)
 """A transaction with more locks or intents would make the next tenure begin slowly."""
 REPLACED_SECONDS: Final = 10.0
 """How long a reader of damaged files waits until these are rebuilt, or another node leads the shard."""

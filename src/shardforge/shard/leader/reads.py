@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
 from shardforge.scheduler.fast_paths import failures
@@ -67,15 +68,15 @@ from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap, read_past
 from shardforge.storage.version_scan import VersionScan
 
-ANSWER_BYTES: Final = 1 << 20
+ANSWER_BYTES: Final = limits.declare(__name__, "ANSWER_BYTES", 1 << 20, small=300)
 """An answer is sent once it has so many bytes of rows."""
-RUN_KEYS_MIN: Final = 64
+RUN_KEYS_MIN: Final = limits.declare(__name__, "RUN_KEYS_MIN", 64, small=2)
 """Fewer keys go through the cache of newest versions, where the next statement may want them."""
-SMALL_PAGE_ROWS: Final = 256
-SIFTED_BYTES_MAX: Final = 4 << 20
-SIFTED_ROWS_MAX: Final = 2_048
+SMALL_PAGE_ROWS: Final = limits.declare(__name__, "SMALL_PAGE_ROWS", 256, small=3)
+SIFTED_BYTES_MAX: Final = limits.declare(__name__, "SIFTED_BYTES_MAX", 4 << 20, small=500)
+SIFTED_ROWS_MAX: Final = limits.declare(__name__, "SIFTED_ROWS_MAX", 2_048, small=6)
 """So many rows are read for an answer of which a filter leaves little: some ten milliseconds."""
-INTENTS_MAX: Final = 1024
+INTENTS_MAX: Final = limits.declare(__name__, "INTENTS_MAX", 1024, small=2)
 """A scan looks at so many intents together."""
 
 Passes: TypeAlias = Callable[[bytes, bytes], bool]

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
+from shardforge import limits
 from shardforge.ports import Blocking
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
@@ -15,6 +16,7 @@ from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.pending import Pending, PendingCommit
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.shard.state.command import Intent, decode_intent, file_name
+from shardforge.shard.state.weights import DENSE
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Sparse
@@ -22,9 +24,9 @@ from shardforge.storage.files import failure
 from shardforge.storage.past_damage import read_past
 from shardforge.storage.sst.writer import read_pairs
 
-INTENTS_A_TURN = 2_000
-LISTED_MAX = 16_000
-"""Of more intents of a transaction only the spans are kept. One that does not stream has no more (`commit.DENSE`)."""
+INTENTS_A_TURN = limits.declare(__name__, "INTENTS_A_TURN", 2_000, small=2)
+LISTED_MAX = DENSE
+"""Of more intents of a transaction only the spans are kept. One that does not stream has no more."""
 
 log = logging.getLogger("shardforge.store")
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
+from shardforge import limits
 from shardforge.ids import TxnId
 from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader.leader import Leader
@@ -17,9 +18,9 @@ from shardforge.shard.leader.read_priority import STEP_PARTS
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Outcome, Resolve
 
-KEYS_A_STEP = 500
+KEYS_A_STEP = limits.declare(__name__, "KEYS_A_STEP", 500, small=2)
 """Applying so many takes some milliseconds: each is read, removed and written. Each step also costs a sync."""
-BYTES_A_STEP = 2 << 20
+BYTES_A_STEP = limits.declare(__name__, "BYTES_A_STEP", 2 << 20, small=300)
 """A step has fewer keys where their values are large."""
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.slices import DeclinedError
@@ -18,7 +19,7 @@ from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
 
-CHECKS_A_TURN: Final = 256
+CHECKS_A_TURN: Final = limits.declare(__name__, "CHECKS_A_TURN", 256, small=2)
 """Keys or spans that are looked at before others run."""
 
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Final, Protocol, TypeAlias, cast
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.rpc.calls import Method
@@ -24,7 +25,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.locks.pending import Pending, PendingCommit
 
-PAGE_HINTS = 5000
+PAGE_HINTS = limits.declare(__name__, "PAGE_HINTS", 5000, small=3)
 CHECK_SECONDS: Final = 10.0
 """So often a watch asks whether its watcher in another process is still there."""
 RETRY_SECONDS: Final = 0.5

@@ -11,11 +11,12 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.locks.key_spans import KEYS_A_STEP, KeySpans, bounds_around, bounds_of
 
-SPANS_MAX: Final = 256
+SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 256, small=4)
 
 _HASHED: Final = b"h"
 """The keys below this prefix have a shard key (see `keys`)."""

@@ -11,6 +11,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
@@ -18,10 +19,10 @@ from shardforge.shard.locks.locks import LockStrength
 
 PLACE_BYTES: Final = 11
 """Keys of one bucket, table and index have these bytes in common (see `keys`)."""
-SPANS_MAX: Final = 4096
+SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 4096, small=4)
 BOUND_BYTES: Final = 48
 """Bounds are cut to this length, so that long keys take no more memory than short ones."""
-KEYS_A_STEP: Final = 2048
+KEYS_A_STEP: Final = limits.declare(__name__, "KEYS_A_STEP", 2048, small=3)
 
 _START: Final = itemgetter(0)
 _END: Final = itemgetter(1)

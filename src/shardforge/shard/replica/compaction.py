@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import Bounds
 from shardforge.scheduler.waiting import cancel_all
@@ -30,11 +31,11 @@ from shardforge.shard.replica.machine import StateMachine
 AGAIN_SECONDS: Final = 1.0
 REST: Final = 4
 """After a compaction, the next one that can wait does so for this many times the first one's duration."""
-WORTHWHILE_BYTES: Final = 8 << 20
+WORTHWHILE_BYTES: Final = limits.declare(__name__, "WORTHWHILE_BYTES", 8 << 20, small=2000)
 """Files that are smaller together are compacted only where the disk lacks space."""
-WORTHWHILE_IDLE_BYTES: Final = 256 << 10
+WORTHWHILE_IDLE_BYTES: Final = limits.declare(__name__, "WORTHWHILE_IDLE_BYTES", 256 << 10, small=500)
 """The lower limit for a shard that is idle after versions were collected. Hundreds of small shards add up."""
-MANY_KEYS: Final = 10_000
+MANY_KEYS: Final = limits.declare(__name__, "MANY_KEYS", 10_000, small=10)
 """A scan takes milliseconds to step over this many removed keys."""
 BYTES_A_KEY: Final = 4096
 """An idle shard may rewrite this many bytes for each removed key, so compactions cost a multiple of the writes."""

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
+from shardforge import limits
 from shardforge.ids import Bounds, NodeId, ShardId
 from shardforge.raft.messages import Entry, EntryKind
 from shardforge.scheduler.yielding import on_thread, run_preemptible
@@ -39,9 +40,9 @@ from shardforge.storage.file_sets import Export
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
 
-STEP_BYTES = 4 << 20
+STEP_BYTES = limits.declare(__name__, "STEP_BYTES", 4 << 20, small=1000)
 """This many bytes are written to the engine at once."""
-RUN_BYTES = 32 * 1024
+RUN_BYTES = limits.declare(__name__, "RUN_BYTES", 32 * 1024, small=300)
 """A follower applies small entries together, up to this many bytes."""
 WRITE_BYTES = 64
 """What a write costs a mirror besides its value. Deletions and most index entries have none."""

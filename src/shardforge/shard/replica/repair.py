@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind
@@ -40,7 +41,7 @@ FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
 LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
 """How long a damaged log is kept for members that lack some of it. After that, they get a snapshot."""
 AGAIN_SECONDS: Final = 0.2
-REPLAYED_BYTES: Final = 1 << 20
+REPLAYED_BYTES: Final = limits.declare(__name__, "REPLAYED_BYTES", 1 << 20, small=500)
 """This many bytes are replayed before the repair yields."""
 
 _log = logging.getLogger("shardforge.shard")

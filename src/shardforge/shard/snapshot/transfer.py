@@ -21,6 +21,7 @@ from dataclasses import dataclass
 import google_crc32c
 import msgspec
 
+from shardforge import limits
 from shardforge.errors import StorageError
 from shardforge.ids import ShardId
 from shardforge.storage.engine import Pair
@@ -33,7 +34,7 @@ TAKEN = "snapshot.taken"
 """The calls by which files are pulled."""
 PRESENT = "present-state"
 """The call by which a node has another one pin the present state of its replica of a shard; the answer names it."""
-PIECE_BYTES = 1 << 20
+PIECE_BYTES = limits.declare(__name__, "PIECE_BYTES", 1 << 20, small=4096)
 _CHECKSUM_BYTES = 4
 START, END = b"\x00", b"\xff"
 """Every key of an engine is between these."""

@@ -18,6 +18,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -74,10 +75,10 @@ _encoder = msgspec.msgpack.Encoder()
 
 ABSORBED_KEPT = 100
 """A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
-COMMITTED_KEYS_MANY = 4000
+COMMITTED_KEYS_MANY = limits.declare(__name__, "COMMITTED_KEYS_MANY", 4000, small=3)
 """A command with more writes consists mostly of index entries, which the cache does not need."""
-RESOLVED_BYTES_MANY = 4096
-RESOLVED_KEYS_MANY = 100
+RESOLVED_BYTES_MANY = limits.declare(__name__, "RESOLVED_BYTES_MANY", 4096, small=100)
+RESOLVED_KEYS_MANY = limits.declare(__name__, "RESOLVED_KEYS_MANY", 100, small=2)
 REFUSED_KEPT = 100_000
 """The applied state names the refused ones among so many commands of Runs."""
 

@@ -14,12 +14,13 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader, Write
 
-PREFIXES_MAX: Final = 1024
+PREFIXES_MAX: Final = limits.declare(__name__, "PREFIXES_MAX", 1024, small=4)
 PREFIX_BYTES: Final = 64
 """A prefix has this length at most, so that long keys take no more room than short ones."""
 EVERYTHING: Final = (b"",)

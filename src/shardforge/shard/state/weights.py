@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.shard.state.command import (
     Absorb,
     Age,
@@ -26,7 +27,11 @@ from shardforge.shard.state.command import (
     Run,
 )
 
-COMMAND_BYTES_MAX = 1 << 18
+LARGE: Final = limits.declare(__name__, "LARGE", 4_000, small=3)
+"""A transaction with more writes than this streams them first, so that its commit does not hold up the others."""
+DENSE: Final = 4 * LARGE
+"""A *dense* transaction has up to this many writes, and does not stream them (`CommitProcess._is_dense`)."""
+COMMAND_BYTES_MAX = limits.declare(__name__, "COMMAND_BYTES_MAX", 1 << 18, small=2000)
 """A transaction's writes in one shard are cut into commands of about this size, so that applying one does
 not hold up the event loop, nor fill the log with one entry."""
 _WRITE_OVERHEAD: Final = 64

@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from shardforge import limits
 from shardforge.sql.bulk.conversions import converted
 from shardforge.sql.bulk.distinct import distinct
 from shardforge.sql.bulk.entries import EntryMaker
@@ -21,9 +22,9 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.storage.rows.rowblocks import BlockReader, Column, Mask, no_rows
 
-ROWS_AT_ONCE: Final = 1 << 16
+ROWS_AT_ONCE: Final = limits.declare(__name__, "ROWS_AT_ONCE", 1 << 16, small=4)
 """Expressions are evaluated for so many rows together."""
-KEYS_AT_ONCE: Final = 1 << 20
+KEYS_AT_ONCE: Final = limits.declare(__name__, "KEYS_AT_ONCE", 1 << 20, small=8)
 """The distinct keys of so many rows are looked up together."""
 
 

@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from shardforge import limits
 from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
 from shardforge.sql.bulk.stored import stored_rows
 from shardforge.sql.catalog.missing import missing_values
@@ -21,10 +22,10 @@ from shardforge.storage.rows.rowblocks import matrix_of
 from shardforge.storage.rows.rowcolumns import OutOfRangeError, RowColumns
 from shardforge.storage.rows.versions import Seen
 
-FILE_ROWS: Final = 1 << 17
+FILE_ROWS: Final = limits.declare(__name__, "FILE_ROWS", 1 << 17, small=16)
 FILE_BYTES: Final = 32 << 20
 """A file ends with this many rows or bytes, and the node takes it in while the next one is made."""
-KEPT_ROWS: Final = 1 << 20
+KEPT_ROWS: Final = limits.declare(__name__, "KEPT_ROWS", 1 << 20, small=16)
 """A file of fingerprints ends with this many."""
 _MIXERS: Final = (np.uint64(0xBF58_476D_1CE4_E5B9), np.uint64(0x94D0_49BB_1331_11EB))
 """The constants of SplitMix64."""

@@ -13,6 +13,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from shardforge import limits
 from shardforge.sql.bulk.entries import EntryMaker
 from shardforge.sql.bulk.kept import Kept
 from shardforge.sql.bulk.lines import Lines
@@ -21,9 +22,9 @@ from shardforge.sql.bulk.terms import TermMaker, maker_of
 from shardforge.sql.bulk.texts import DoubtError
 from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
 
-PORTION_ROWS: Final = 500
+PORTION_ROWS: Final = limits.declare(__name__, "PORTION_ROWS", 500, small=7)
 """This many rows a session writes between two pauses: some milliseconds."""
-RUN_BYTES: Final = 48 << 20
+RUN_BYTES: Final = limits.declare(__name__, "RUN_BYTES", 48 << 20, small=1000)
 """So much of what is kept stays in memory."""
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 
+from shardforge import limits
 from shardforge.sql.bulk import stored
 from shardforge.sql.bulk.conversions import converted
 from shardforge.sql.bulk.distinct import Coded
@@ -40,9 +41,9 @@ from shardforge.storage.rows.versions import Seen as SeenRows
 if TYPE_CHECKING:
     from shardforge.sql.bulk.evaluation import Evaluator
 
-RUN_BYTES: Final = 48 << 20
+RUN_BYTES: Final = limits.declare(__name__, "RUN_BYTES", 48 << 20, small=1000)
 """So much is gathered, sorted and written at once; sorting takes about three times as much memory."""
-ROWS_AT_ONCE: Final = 1 << 17
+ROWS_AT_ONCE: Final = limits.declare(__name__, "ROWS_AT_ONCE", 1 << 17, small=8)
 """Then the node hears how far it is."""
 
 

@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from shardforge import limits
 from shardforge.encoding.compression import compressed
 from shardforge.sql.bulk.messages import Packed, PagesRequest
 from shardforge.storage import mvcc
@@ -25,9 +26,9 @@ from shardforge.storage.rows.versions import kept_between, tombstones_of
 from shardforge.storage.sst.long_scans import in_columns, in_order, pairs_between, side_by_side
 from shardforge.storage.sst.pairs import Pairs
 
-ASKED_AT_ONCE: Final = 1024
+ASKED_AT_ONCE: Final = limits.declare(__name__, "ASKED_AT_ONCE", 1024, small=4)
 """Where RocksDB has to read, it is asked for this many pairs."""
-SPANS_MAX: Final = 64
+SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 64, small=2)
 """Up to this many changed spans are read from the files. RocksDB seeks more of them in less time."""
 
 _LONG_LIST: Final = b"\xdd"

@@ -16,14 +16,15 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from shardforge import limits
 from shardforge.sql.bulk.messages import MadeFile
 from shardforge.sql.bulk.seen import SeenKeys
 from shardforge.storage.rows.key_order import order_of
 from shardforge.storage.rows.rowblocks import Mask
 from shardforge.storage.sst.writer import TableWriter, plain_pairs
 
-PAIRS_AT_ONCE: Final = 1 << 13
-FILE_BYTES_MAX: Final = 32 << 20
+PAIRS_AT_ONCE: Final = limits.declare(__name__, "PAIRS_AT_ONCE", 1 << 13, small=4)
+FILE_BYTES_MAX: Final = limits.declare(__name__, "FILE_BYTES_MAX", 32 << 20, small=1000)
 """A file passes through a replica's memory once."""
 _TOP: Final = (1 << 64) - 1
 _pack_u64 = struct.Struct(">Q").pack

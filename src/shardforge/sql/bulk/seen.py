@@ -17,10 +17,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from shardforge import limits
 from shardforge.sql.bulk.messages import Seen, Twice
 from shardforge.storage.rows.rowblocks import Mask
 
-HASHES_AT_ONCE: Final = 1 << 23
+HASHES_AT_ONCE: Final = limits.declare(__name__, "HASHES_AT_ONCE", 1 << 23, small=16)
 """This many hashes are sorted in memory."""
 _SCHEMA: Final = pa.schema([("key", pa.binary()), ("row", pa.int64())])
 _HASH: Final = np.dtype([("hash", np.int64), ("row", np.int64)])

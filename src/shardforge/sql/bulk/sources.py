@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from shardforge import limits
 from shardforge.encoding.accounts import account_of
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Bounds, Timestamp
@@ -29,7 +30,7 @@ from shardforge.storage.engine import Pair
 from shardforge.storage.files import failure
 from shardforge.txn.coordinator import Coordinator
 
-PAGE_PAIRS: Final = 4096
+PAGE_PAIRS: Final = limits.declare(__name__, "PAGE_PAIRS", 4096, small=8)
 """Decoding a page and encoding it for the file takes about a millisecond each."""
 
 

@@ -13,6 +13,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, READS_A_SEEK, ShardCopy
@@ -27,11 +28,11 @@ from shardforge.storage.rows.versions import Seen, seen_at
 from shardforge.storage.sst.long_scans import pairs_between
 from shardforge.storage.sst.pairs import Pairs, pairs_of
 
-BLOCK_ROWS: Final = 1 << 12
+BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 1 << 12, small=4)
 """This many stored rows are asked for at once, where they are not read from files."""
 BLOCK_BYTES: Final = 16 << 20
 """Columns are joined until they have so many bytes, at most."""
-PORTION_ROWS: Final = 2000
+PORTION_ROWS: Final = limits.declare(__name__, "PORTION_ROWS", 2000, small=4)
 """The node is sent so many rows at once."""
 
 

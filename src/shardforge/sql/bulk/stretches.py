@@ -6,14 +6,15 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage.engine import Engine
 
-RUN_MIN: Final = 256
+RUN_MIN: Final = limits.declare(__name__, "RUN_MIN", 256, small=2)
 """Fewer pairs of other tables in a row are read sooner than they are left out."""
-PROBES_MAX: Final = 16
+PROBES_MAX: Final = limits.declare(__name__, "PROBES_MAX", 16, small=2)
 """After so many seeks that left nothing out, the tenants are small here. The next ones are then kept without a look."""
 _SUFFIX: Final = 8
 

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator
 from contextlib import aclosing
 from typing import Final
 
+from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp
@@ -33,8 +34,8 @@ from shardforge.txn.coordinator import (
 )
 from shardforge.txn.store import Store
 
-_BATCH: Final = 1000
-_KEYS_A_ROUND: Final = 100_000
+_BATCH: Final = limits.declare(__name__, "_BATCH", 1000, small=3)
+_KEYS_A_ROUND: Final = limits.declare(__name__, "_KEYS_A_ROUND", 100_000, small=20)
 PAUSE_SECONDS: Final = 1.0
 """The time that dropped rows stay for follower reads on other nodes. It exceeds their usual lag."""
 

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from shardforge import limits
 from shardforge.config import ColumnsConfig
 from shardforge.ports import Blocking
 from shardforge.scheduler.cleanup import outlast
@@ -31,9 +32,9 @@ Cursor: TypeAlias = "duckdb.DuckDBPyConnection"
 
 FORMAT: Final = 1
 """Raise it when rows get into the copy otherwise, or fingerprints change: the files of other formats are removed."""
-BATCH_ROWS = 8192
+BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 8192, small=5)
 """Rows of a result that come at once."""
-RESULT_BYTES = 32 * 1024 * 1024
+RESULT_BYTES = limits.declare(__name__, "RESULT_BYTES", 32 * 1024 * 1024, small=200)
 """So much of a result is kept in memory, the rest on disk, until all is there."""
 SMALL_RESULT_BYTES = 1024 * 1024
 """Such a result is never refused: a batch of rows would take as much."""

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import finished
 from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
@@ -31,9 +32,9 @@ from shardforge.txn.coordinator import Coordinator
 if TYPE_CHECKING:
     import pyarrow as pa
 
-WORKER_ROWS = 50_000
+WORKER_ROWS = limits.declare(__name__, "WORKER_ROWS", 50_000, small=1)
 """The node reads fewer rows sooner than a worker has begun."""
-BLOCK_ROWS: Final = 60_000
+BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 60_000, small=50)
 BLOCK_BYTES: Final = 32 << 20
 """This many rows or bytes that the node has read go into DuckDB at once."""
 

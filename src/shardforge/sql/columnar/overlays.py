@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.descriptors import Table
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 ROWS_MAX: Final = 5_000
 """Each row that a transaction sees otherwise is looked up; of more, the row engine reads the table."""
-RECENT_MAX: Final = 20_000
+RECENT_MAX: Final = limits.declare(__name__, "RECENT_MAX", 20_000, small=8)
 """Changed keys that are remembered for readers with older snapshots."""
 _MANY: Final = "many rows that the transaction sees otherwise"
 

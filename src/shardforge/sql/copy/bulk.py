@@ -20,6 +20,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.scheduler import sliced
 from shardforge.scheduler.waiting import cancel_all
@@ -50,9 +51,9 @@ from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Isolation
 
-HELD_BYTES: Final = 1 << 20
+HELD_BYTES: Final = limits.declare(__name__, "HELD_BYTES", 1 << 20, small=20)
 """A COPY of fewer bytes goes row by row: about as long as a worker takes to start."""
-BLOCK_BYTES: Final = 4 << 20
+BLOCK_BYTES: Final = limits.declare(__name__, "BLOCK_BYTES", 4 << 20, small=100)
 """The size of the blocks that go to the worker."""
 TUPLE_BYTES_MAX: Final = 16 << 20
 """From a larger tuple on, a binary COPY goes row by row."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+from shardforge import limits
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.sql.bulk.messages import Encoded
@@ -25,10 +26,10 @@ from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import coercion, input_function, receive_function
 from shardforge.txn.bulk.loaded import Source
 
-BATCH_ROWS = 2000
+BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 2000, small=3)
 BATCH_BYTES = 4 * 1024 * 1024
 """Rows are inserted once `BATCH_ROWS` of them are held, or this number of the client's bytes."""
-PIECE_BYTES = 64 * 1024
+PIECE_BYTES = limits.declare(__name__, "PIECE_BYTES", 64 * 1024, small=50)
 """The number of bytes that are read between two yields."""
 SHOWN_BYTES = 100
 """Longer lines and values are cut in messages."""

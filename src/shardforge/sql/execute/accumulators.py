@@ -13,6 +13,7 @@ from itertools import compress
 from operator import itemgetter
 from typing import Any, Final, Protocol
 
+from shardforge import limits
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree, walk
@@ -35,7 +36,7 @@ NARROW_BYTES: Final = 56
 """About the memory of a number, or a date, in a list."""
 IN_SET_BYTES: Final = 100
 """The same in a set."""
-SET_MAX: Final = 256
+SET_MAX: Final = limits.declare(__name__, "SET_MAX", 256, small=2)
 """A group with more distinct values sorts them, which can go on in a file."""
 
 

@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
 from typing import Any, Protocol, TypeVar
 
+from shardforge import limits
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query, Scan
@@ -38,9 +39,9 @@ NO_LIMIT = sys.maxsize
 AS_FETCHED = -1
 """For how many rows of a query are wanted: nobody knows, and other statements run between them."""
 DEFAULT_WORK_MEMORY = 256 * 1024 * 1024
-BATCH_ROWS = 1024
+BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 1024, small=4)
 """Rows that an operator hands on at once, about."""
-PORTION_ROWS = 250
+PORTION_ROWS = limits.declare(__name__, "PORTION_ROWS", 250, small=2)
 """Rows that are changed between two pauses: some ten milliseconds, and a heartbeat is due every fifty."""
 
 

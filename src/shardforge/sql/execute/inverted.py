@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.ids import Bounds
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -18,7 +19,7 @@ from shardforge.sql.functions.inverted import Question, Some, Term, every, term_
 from shardforge.sql.plan.accesses import Access, Search
 from shardforge.txn.scan import Scan
 
-FEW: Final = 200
+FEW: Final = limits.declare(__name__, "FEW", 200, small=2)
 """Rows that are fetched rather than looked for under another term."""
 KEPT_MAX: Final = 4 * BATCH_ROWS
 """Up to this many entries that were counted are kept for the scan that follows."""

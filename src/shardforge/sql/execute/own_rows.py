@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.ids import Bounds
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks, one_batch
 from shardforge.txn.writes import WriteBuffer
 
-WRITES_MAX: Final = 10_000
+WRITES_MAX: Final = limits.declare(__name__, "WRITES_MAX", 10_000, small=2)
 """The limit on written rows and index entries. Beyond it scans keep key order: each would have to look at them all."""
 
 

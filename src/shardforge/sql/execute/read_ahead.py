@@ -21,7 +21,7 @@ from shardforge.sql.execute.pairs import Fetched, Spans, fetched
 if TYPE_CHECKING:
     from shardforge.sql.execute.operators.scans import TableScanOperator
 
-SHARE_MIN: Final = 16
+SHARE_MIN: Final = max(2, BATCH_ROWS // 64)
 """The outer rows share a batch of entries. Each gets at least this many, if its scan wants them."""
 
 

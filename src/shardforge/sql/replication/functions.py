@@ -10,6 +10,7 @@ from contextlib import aclosing, closing
 from itertools import chain
 from typing import Final, TypeAlias
 
+from shardforge import limits
 from shardforge.errors import unsupported
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.yielding import each
@@ -30,7 +31,7 @@ from shardforge.txn.internal import transact
 Row: TypeAlias = tuple[int, int, bytes]
 """A position, the number of a transaction, and a message of pgoutput."""
 
-MEMORY_BYTES: Final = 1 << 20
+MEMORY_BYTES: Final = limits.declare(__name__, "MEMORY_BYTES", 1 << 20, small=200)
 """The rows go to a temporary file whenever their messages take more than this."""
 
 

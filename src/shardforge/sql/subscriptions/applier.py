@@ -10,6 +10,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError, NetworkError, serialization_failure
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Table
@@ -22,7 +23,7 @@ from shardforge.sql.subscriptions.moves import tables_without_deletes
 from shardforge.sql.subscriptions.source import Name, Source, local_table
 from shardforge.sql.subscriptions.targets import Target, truncate
 
-GATHERED_CHANGES: Final = 5000
+GATHERED_CHANGES: Final = limits.declare(__name__, "GATHERED_CHANGES", 5000, small=3)
 GATHERED_BYTES: Final = 4 << 20
 """At most this many bytes, or `GATHERED_CHANGES`, are gathered. A commit follows when the transaction ends."""
 OPEN_SECONDS: Final = 0.25

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.leader.watches import Hint
@@ -18,9 +19,9 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.feeds.change_watcher import ChangeWatcher
 
-UNREAD_MAX: Final = 40_000
+UNREAD_MAX: Final = limits.declare(__name__, "UNREAD_MAX", 40_000, small=8)
 """Of more changed keys none is kept, and the table is scanned."""
-RECENT_MAX: Final = 20_000
+RECENT_MAX: Final = limits.declare(__name__, "RECENT_MAX", 20_000, small=8)
 """Keys that are remembered for readers with older snapshots."""
 PENDING_MAX: Final = 5_000
 """A query does without the index while more keys are being committed in one shard."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge import limits
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.large_values import is_stub
 from shardforge.storage.rocksdb.options import until
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from shardforge.storage.rocksdb.reader import RocksReader
 
 CHUNK_MIN: Final = 2
-CHUNK_MAX: Final = 512
+CHUNK_MAX: Final = limits.declare(__name__, "CHUNK_MAX", 512, small=4)
 _CHUNK_BYTES: Final = 1 << 20
 """A chunk ends with the pair that makes it larger: values of many megabytes come one by one."""
 

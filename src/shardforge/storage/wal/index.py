@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from shardforge import limits
 from shardforge.storage.wal.format import HardState
 
-READ_SIZE: Final = 1 << 20
+READ_SIZE: Final = limits.declare(__name__, "READ_SIZE", 1 << 20, small=300)
 
 
 class Place(NamedTuple):

@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from shardforge import limits
 from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 
 UNREAD: Final = b""
 """The value that the transaction reads under the key of such a row: the row is there, and its values are elsewhere."""
-KEYS_A_CALL: Final = 4_000
+KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 4_000, small=7)
 AHEAD_MIN_US: Final = 300_000
 AHEAD_A_KEY_US: Final = 4
 """Making files and sending them takes so long, from the first prewrite to the last link."""

@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
+from shardforge import limits
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
 from shardforge.ports import Blocking
@@ -16,7 +17,7 @@ from shardforge.storage.files import off_loop
 
 ATTEMPTS_MAX: Final = 10
 """Files are made at most so often, while leaders change."""
-PIECE_BYTES: Final = 4 << 20
+PIECE_BYTES: Final = limits.declare(__name__, "PIECE_BYTES", 4 << 20, small=700)
 PIECES_UNDER_WAY: Final = 2
 """More of them do not stand before others' commands in a shard's log."""
 

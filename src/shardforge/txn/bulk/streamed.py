@@ -15,6 +15,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, takes_long
@@ -29,11 +30,11 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
 
-WRITES_A_CALL: Final = 1_000
+WRITES_A_CALL: Final = limits.declare(__name__, "WRITES_A_CALL", 1_000, small=5)
 """Applying this many writes takes a few milliseconds."""
 CALLS_UNDER_WAY: Final = 2
 """More commands of one transaction than that do not stand before others' in a shard's log."""
-UNWRITTEN_MAX: Final = 20_000
+UNWRITTEN_MAX: Final = limits.declare(__name__, "UNWRITTEN_MAX", 20_000, small=5)
 
 
 class Streamed:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
+from shardforge import limits
 from shardforge.scheduler.chunks import Pile, sorted_keys
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, parts, takes_long, yield_point
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
 
-KEYS_A_STEP: Final = 250
+KEYS_A_STEP: Final = limits.declare(__name__, "KEYS_A_STEP", 250, small=3)
 """The earlier values of this many keys are in memory at once."""
 
 

@@ -14,6 +14,7 @@ from heapq import merge
 from itertools import groupby, islice
 from typing import Final
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.chunks import Pile, in_order
 from shardforge.scheduler.yielding import each, yield_point
@@ -21,8 +22,8 @@ from shardforge.shard.leader.watches import Hint
 from shardforge.storage.spill import Piece, Spill, SpillFile
 from shardforge.txn.feeds import change_watcher
 
-BLOCK_HINTS: Final = 1024
-RUNS_MAX: Final = 16
+BLOCK_HINTS: Final = limits.declare(__name__, "BLOCK_HINTS", 1024, small=3)
+RUNS_MAX: Final = limits.declare(__name__, "RUNS_MAX", 16, small=4)
 """With this many runs, the smaller half is merged into one. Each has an open file, and two blocks in memory."""
 
 FIRST: Final = Timestamp(0), b""

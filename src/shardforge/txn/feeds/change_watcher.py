@@ -14,6 +14,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from shardforge import limits
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.calls.messages import Close, Versions, VersionsIn
@@ -22,7 +23,7 @@ from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
-HINTS_MAX = 50_000
+HINTS_MAX = limits.declare(__name__, "HINTS_MAX", 50_000, small=12)
 """The watches of a watcher share this many hints, but each may keep a quarter. A `Backlog` has as many in memory."""
 SPANS_AT_ONCE: Final = 32
 

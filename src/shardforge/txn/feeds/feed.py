@@ -16,6 +16,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, MutableMapping, Seque
 from contextlib import aclosing
 from typing import NamedTuple
 
+from shardforge import limits
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
@@ -31,7 +32,7 @@ from shardforge.txn.feeds.change_watcher import ChangeWatcher, Keys
 from shardforge.txn.point_reads import values_at
 from shardforge.txn.remote_filter import IndexKeys
 
-BATCH = 250
+BATCH = limits.declare(__name__, "BATCH", 250, small=3)
 """This many keys are read twice between two yields: some milliseconds."""
 COALESCE_SECONDS = 0.005
 """Commits of so short a time are read together."""

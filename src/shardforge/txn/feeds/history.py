@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
@@ -25,10 +26,10 @@ from shardforge.storage.engine import Pair
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps, keeps
 
-PAIRS_A_TURN: Final = 1000
+PAIRS_A_TURN: Final = limits.declare(__name__, "PAIRS_A_TURN", 1000, small=7)
 """About a millisecond of the event loop."""
 _EVERYTHING: Final = ((KEY_SPACE_START, KEY_SPACE_END),)
-LOOK_BYTES: Final = 2 << 20
+LOOK_BYTES: Final = limits.declare(__name__, "LOOK_BYTES", 2 << 20, small=700)
 """A page ends after so much was looked at. Then a worker can take the rest of the shard, however little is wanted."""
 
 

@@ -7,13 +7,14 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from typing import Final
 
+from shardforge import limits
 from shardforge.encoding.keys import BUCKETS, bucket_boundary, hasher
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.sharing.reserves import update_position
 from shardforge.sql.types.oids import INT8
 from shardforge.txn.coordinator import Coordinator, Transaction
 
-BLOCK: Final = 4096
+BLOCK: Final = limits.declare(__name__, "BLOCK", 4096, small=8)
 NEAR_ROWS_MAX: Final = 64
 """The rows of a larger transaction are spread as usual, or one load would fill one shard."""
 _BOUNDARIES: Final = [bucket_boundary(bucket) for bucket in range(BUCKETS + 1)]

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.calls.messages import Close
@@ -34,15 +35,15 @@ from shardforge.txn.coordinator import Isolation, Transaction
 
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
 
-ROWS_MIN: Final = 20_000
+ROWS_MIN: Final = limits.declare(__name__, "ROWS_MIN", 20_000, small=1)
 """Fewer are written one by one sooner than a worker has begun."""
-WARM_ROWS_MIN: Final = 1000
+WARM_ROWS_MIN: Final = max(1, ROWS_MIN // 20)
 """The same for a worker that waits for a job."""
 TERMS_A_ROW: Final = 10
 """A row counts so many times where it has an entry for each of its terms."""
-ROWS_A_WORKER: Final = 200_000
+ROWS_A_WORKER: Final = limits.declare(__name__, "ROWS_A_WORKER", 200_000, small=10)
 """With this many more another worker begins, if there is one."""
-FETCH_BYTES: Final = 32 << 20
+FETCH_BYTES: Final = limits.declare(__name__, "FETCH_BYTES", 32 << 20, small=1000)
 """A run of a concurrent build fetches so much from other nodes. The next run reads at a later timestamp."""
 
 T = TypeVar("T")

@@ -13,6 +13,7 @@ from contextlib import aclosing
 from itertools import islice
 from typing import Final
 
+from shardforge import limits
 from shardforge.sql.ddl.backfill.by_rows import Row
 from shardforge.sql.ddl.backfill.conversion import Conversion, Pair
 from shardforge.sql.ddl.backfill.writer import BulkWriter
@@ -20,7 +21,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.feeds.feed import Change, Feed, changes
 
-CHANGES_A_COMMIT: Final = 1000
+CHANGES_A_COMMIT: Final = limits.declare(__name__, "CHANGES_A_COMMIT", 1000, small=2)
 """A transaction that made more is applied in several commits, and held in memory till then."""
 
 

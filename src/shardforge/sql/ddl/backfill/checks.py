@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from typing import Final, NamedTuple, TypeAlias
 
+from shardforge import limits
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler.yielding import yield_now
@@ -32,7 +33,7 @@ Rule: TypeAlias = Holds | Belongs | Referenced
 Test: TypeAlias = Callable[[Sequence[Row]], Awaitable[None]]
 """Raises the error for the first row that breaks a rule. It reads only the columns that the rule names."""
 
-TARGET_ROWS_MIN: Final = 500
+TARGET_ROWS_MIN: Final = limits.declare(__name__, "TARGET_ROWS_MIN", 500, small=1)
 """The node finds all keys of a smaller table sooner than a worker has a copy of it."""
 _INTEGERS: Final = frozenset(("int2", "int4", "int8"))
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -24,11 +25,11 @@ from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.feeds.feed import Feed
 
-ROWS_UNDER_THE_LOCK: Final = 1000
+ROWS_UNDER_THE_LOCK: Final = limits.declare(__name__, "ROWS_UNDER_THE_LOCK", 1000, small=2)
 """A table of no more rows is rewritten under the lock: it takes less than a round beside writers."""
-BATCH_BESIDE_WRITERS: Final = 500
+BATCH_BESIDE_WRITERS: Final = limits.declare(__name__, "BATCH_BESIDE_WRITERS", 500, small=3)
 """Rows and entries a commit: nobody else runs while one is made ready and applied."""
-LAST_ROUND_CHANGES: Final = 200
+LAST_ROUND_CHANGES: Final = limits.declare(__name__, "LAST_ROUND_CHANGES", 200, small=2)
 ROUNDS_MAX: Final = 20
 """When writers are as fast as the rounds, these end here."""
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.messages import MadeFile, Sorted, Twice
@@ -27,7 +28,7 @@ from shardforge.txn.internal import transact
 
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
 
-BATCH: Final = 2000
+BATCH: Final = limits.declare(__name__, "BATCH", 2000, small=3)
 
 
 class DuplicateKeyError(Exception):

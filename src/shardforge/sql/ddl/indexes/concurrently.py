@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -38,7 +39,7 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
-ROWS_A_BATCH: Final = 200
+ROWS_A_BATCH: Final = limits.declare(__name__, "ROWS_A_BATCH", 200, small=3)
 """Their writers wait for one commit."""
 ATTEMPTS: Final = 100
 _AGAIN: Final = {"40001", "40P01"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge import limits
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Listed
@@ -13,7 +14,7 @@ from shardforge.sql.execute.operators.joins import HashJoin
 from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan.nodes import Hashed
 
-FIRST_ENTRIES: Final = 100
+FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
 """The right side is not counted before this many of its entries would make hashing the cheaper way."""
 GROWTH: Final = 4
 HASHED_FOR_A_LOOK_UP: Final = 8

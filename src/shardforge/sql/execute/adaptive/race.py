@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge import limits
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import Row, Run
@@ -13,14 +14,14 @@ from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.pairs import KeptEntries, entries_up_to
 from shardforge.sql.plan import nodes
 
-FIRST_ROWS: Final = 32
+FIRST_ROWS: Final = limits.declare(__name__, "FIRST_ROWS", 32, small=2)
 """The scan reads at least this many rows, and as many as are wanted, before the first count."""
-FIRST_ENTRIES: Final = 400
+FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 400, small=2)
 """At least this many entries are counted where the count comes first."""
 MARGIN: Final = 2
 """A rival that is thought to be cheaper wins that count with up to this many times the entries of its estimate."""
 GROWTH: Final = 4
-ROWS_MAX: Final = 100_000
+ROWS_MAX: Final = limits.declare(__name__, "ROWS_MAX", 100_000, small=8)
 """A scan that has given this many rows goes on alone, so that their keys need not be kept."""
 
 

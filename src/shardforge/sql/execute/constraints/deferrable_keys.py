@@ -15,6 +15,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.constraints.basic import unique_violation
@@ -29,7 +30,7 @@ from shardforge.sql.plan.table_changes import TableChange
 if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
 
-CHECKED_MAX: Final = 16_000
+CHECKED_MAX: Final = limits.declare(__name__, "CHECKED_MAX", 16_000, small=2)
 """This many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
 
 _Due: TypeAlias = tuple[bytes, Row, int]

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from shardforge import limits
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.constraints.early_checks import EarlyChecks
 from shardforge.sql.execute.constraints.work_queue import Deferrable, Pending, Task, WorkQueue
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 TASK_BYTES: Final = 4096
 """About what a task keeps of its plan."""
-FEW_TASKS: Final = 1024
+FEW_TASKS: Final = limits.declare(__name__, "FEW_TASKS", 1024, small=2)
 """This many tasks are not counted, because their plans are probably cached anyway."""
 
 

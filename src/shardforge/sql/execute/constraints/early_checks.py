@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-ROWS_MAX: Final = 4096
+from shardforge import limits
+
+ROWS_MAX: Final = limits.declare(__name__, "ROWS_MAX", 4096, small=4)
 """A transaction checks no more rows than this early."""
-DOUBTFUL_MAX: Final = 256
+DOUBTFUL_MAX: Final = limits.declare(__name__, "DOUBTFUL_MAX", 256, small=2)
 """It checks none early beside more rows that have not passed, because each check may have to read them all."""
 NO_TICKET: Final = 0
 

@@ -17,6 +17,7 @@ from contextlib import aclosing
 from itertools import combinations, pairwise
 from typing import Any, Final, NamedTuple
 
+from shardforge import limits
 from shardforge.encoding.keys import is_shape
 from shardforge.encoding.storedtypes import subtype_of
 from shardforge.errors import QueryError
@@ -37,8 +38,8 @@ from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Range
 from shardforge.txn.read_views import PresentView
 
-READ_AT_ONCE: Final = 256
-MANY: Final = 32
+READ_AT_ONCE: Final = limits.declare(__name__, "READ_AT_ONCE", 256, small=2)
+MANY: Final = limits.declare(__name__, "MANY", 32, small=2)
 """This many new rows of a group are compared in one scan."""
 OTHERS_EACH: Final = 100
 """While there are no more entries than this for each of them."""

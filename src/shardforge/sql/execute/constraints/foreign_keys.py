@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts
@@ -36,7 +37,7 @@ Referring = tuple[Any, ...]
 """The values that a row refers to, followed by the row's key."""
 Wanted = Mapping[Values, list[bytes]]
 """The keys of the rows that refer to some values."""
-PRESENT_MAX: Final = 50_000
+PRESENT_MAX: Final = limits.declare(__name__, "PRESENT_MAX", 50_000, small=2)
 """A check remembers this many values that it has found, since many rows refer to the same."""
 
 

@@ -13,6 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Container, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from shardforge import limits
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.shard.locks.claims import ANY_VALUE, claimed_value
@@ -26,7 +27,7 @@ from shardforge.txn.coordinator import Isolation
 from shardforge.txn.read_views import PresentView
 
 Values: TypeAlias = Sequence[Any]
-PAIRS_MAX: Final = 100_000
+PAIRS_MAX: Final = limits.declare(__name__, "PAIRS_MAX", 100_000, small=4)
 """New rows wait for the others' claims in their group, rather than make more comparisons than this."""
 _UNWRITTEN: Final = b""
 """In the place of a proposed row's entry. A stored row may have the very same one, and conflicts then."""

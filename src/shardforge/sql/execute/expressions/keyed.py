@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from shardforge import limits
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
@@ -24,7 +25,7 @@ from shardforge.sql.execute.expressions.dependence import Dependence
 from shardforge.sql.plan.comparisons import EQUAL, strategy_of, without_relabel
 from shardforge.sql.plan.lazy import is_delicate
 
-CONDITIONS_MIN: Final = 8
+CONDITIONS_MIN: Final = limits.declare(__name__, "CONDITIONS_MIN", 8, small=2)
 """Fewer conditions are tried in less time than a dictionary is made."""
 NONE_TRUE: Final = -1
 """The answer when all conditions are false."""

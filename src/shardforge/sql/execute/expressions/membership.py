@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
+from shardforge import limits
 from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
@@ -23,7 +24,7 @@ from shardforge.sql.types.registry import is_array, sort_key, type_by_oid
 from shardforge.sql.types.values import Array, keys_of
 
 Key = Callable[[Any], Any] | None
-FEW = 8
+FEW = limits.declare(__name__, "FEW", 8, small=1)
 """Elements that are compared one by one in less time than a set is made."""
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import DeclinedError, run_or_decline
 from shardforge.shard.client.client import Shard
@@ -28,7 +29,7 @@ INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
 ROWS_MAX: Final = 128
 """The most rows that a result may have, because it is sent in the same step."""
-READ_MAX: Final = 1000
+READ_MAX: Final = limits.declare(__name__, "READ_MAX", 1000, small=3)
 """The most rows that the query may read from tables."""
 BACKOFF_EXECUTIONS: Final = 50
 """A query that finds too many rows skips this path for its next 50 executions."""

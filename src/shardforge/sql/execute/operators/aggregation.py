@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree
@@ -30,7 +31,7 @@ STATE_BYTES: Final = 200
 """About the memory of a state without its wide values."""
 WRAPPING_BYTES: Final = 200
 """About the memory of the lists and tuples around the keys and values of a collected row."""
-GROUPS_SORTED_MAX: Final = 64
+GROUPS_SORTED_MAX: Final = limits.declare(__name__, "GROUPS_SORTED_MAX", 64, small=2)
 """This many groups write what they have collected as sorted runs. The runs of more would be too short."""
 
 

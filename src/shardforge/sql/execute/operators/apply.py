@@ -18,6 +18,7 @@ from decimal import Decimal
 from itertools import chain
 from typing import Any
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
@@ -40,7 +41,7 @@ from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.types.registry import is_array
 from shardforge.sql.types.values import Array
 
-REMEMBERED_MAX = 10_000
+REMEMBERED_MAX = limits.declare(__name__, "REMEMBERED_MAX", 10_000, small=2)
 _UNKNOWN = object()
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, MutableMap
 from itertools import chain, islice
 from typing import Any, TypeAlias
 
+from shardforge import limits
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, parts, yield_point
@@ -27,12 +28,12 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan.comparisons import without_relabel
 
-PROBE_ROWS = 64
+PROBE_ROWS = limits.declare(__name__, "PROBE_ROWS", 64, small=2)
 """Left rows that are joined before their results are handed on: each may have many partners."""
 
-NARROWING_MAX = 500
+NARROWING_MAX = limits.declare(__name__, "NARROWING_MAX", 500, small=2)
 """Rows of one side that tell which rows of a catalog table are needed."""
-PARTNERS_MAX = 64
+PARTNERS_MAX = limits.declare(__name__, "PARTNERS_MAX", 64, small=2)
 """Where no key has more rows, a portion of left rows is joined in one go."""
 KEY_BYTES = 110
 """What a table takes for each key: an entry, and a list of rows."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import parts, yield_point
@@ -26,7 +27,7 @@ from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.types.registry import sort_key
 
 Top = tuple[Function | None, Function | None]
-TOP_ROWS_MAX = 10_000
+TOP_ROWS_MAX = limits.declare(__name__, "TOP_ROWS_MAX", 10_000, small=2)
 """A LIMIT up to this keeps only the best rows so far; beyond it everything is sorted."""
 ROWS_OF_A_SAMPLE: Final = 64
 """The key of one among this many rows is made only to be measured."""

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import BATCH_ROWS, Account
 from shardforge.sql.execute.spilling.spool import Spool
 
-FEW_ROWS: Final = 16
+FEW_ROWS: Final = limits.declare(__name__, "FEW_ROWS", 16, small=1)
 """Up to this number of rows are not counted, so that a small result needs no account."""
 
 

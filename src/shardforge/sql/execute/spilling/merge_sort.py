@@ -6,6 +6,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Account
@@ -13,7 +14,7 @@ from shardforge.sql.execute.spilling.row_files import BLOCK_BYTES, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import SpillFile
 
-RUNS_MAX: Final = 64
+RUNS_MAX: Final = limits.declare(__name__, "RUNS_MAX", 64, small=3)
 """The most runs that are merged at once: a block of each is in memory."""
 MERGE_BYTES_MIN: Final = 1024 * 1024
 """A merge takes as much memory as the largest run has taken, or else so much."""

@@ -10,11 +10,12 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Piece, SpillFile
 
-BLOCK_ROWS: Final = 1024
+BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 1024, small=3)
 BLOCK_BYTES: Final = 256 * 1024
 """The memory that the rows of a block take, roughly, unless one row alone takes more."""
 PART_BYTES: Final = 32 * 1024

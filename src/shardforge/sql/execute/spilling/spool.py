@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final
 
+from shardforge import limits
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import ROWS, each, free_later, yield_point
 from shardforge.sql.execute.spilling.accounts import Account
@@ -22,9 +23,9 @@ from shardforge.sql.execute.spilling.row_files import BLOCK_ROWS, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import WRITE_BYTES
 
-FEW_ITEMS: Final = 250
+FEW_ITEMS: Final = limits.declare(__name__, "FEW_ITEMS", 250, small=2)
 """A list of up to this length is not counted, so that a short statement needs no account."""
-BLOCKS_KEPT: Final = 16
+BLOCKS_KEPT: Final = limits.declare(__name__, "BLOCKS_KEPT", 16, small=2)
 """The number of blocks of the file that stay in memory for a reader who jumps back and forth."""
 
 
