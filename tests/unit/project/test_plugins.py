@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
@@ -14,6 +15,7 @@ from shardforge.telemetry.counters import COMPILED
 from tests import costs, mutants
 from tests.paths import ROOT
 from tests.sim import test_splits
+from tests.sim.mutation import CrashedMutantError, mutated
 
 
 def test_every_folder_of_tests_has_a_budget():
@@ -68,3 +70,17 @@ def test_a_patch_that_the_compiled_build_would_ignore_fails(monkeypatch):
             monkeypatch.setattr(owner, name, None)
     monkeypatch.setattr(garbage, "QUEUE_MAX", 0)
     monkeypatch.setattr(alter_options, "_check_shard_column", None)
+
+
+def _shout(text: str) -> str:
+    with suppress(Exception):  # as a job does that logs its failure
+        return text.upper()
+    return ""
+
+
+@pytest.mark.parametrize("piece", ["txet.upper()", "text.uper()", "text.upper(1)", "[txet for _ in text]"])
+def test_a_mutant_that_only_crashes_is_refused(piece: str):
+    with pytest.raises(CrashedMutantError), mutated(_shout, "text.upper()", piece):
+        assert _shout("a") != "A"
+    with mutated(_shout, "text.upper()", "text.upper() * 2"):
+        assert _shout("a") == "AA"
