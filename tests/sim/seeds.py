@@ -1,14 +1,15 @@
-"""The search for a seed by which the simulator notices a broken build."""
+"""Searches for a seed that notices a broken build, or that reaches something rare."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
-from shardforge.sim.run import simulate
+from shardforge.sim.run import Report, simulate
 
 TRIES = int(os.environ.get("SIM_TRIES", "60"))
 HEAL_SECONDS = 30
@@ -26,3 +27,13 @@ def assert_noticed(first_seed: int = 0, *, by: str, minutes: float = 0.25, **how
             print(f"noticed by seed {seed}: {found[0][:100]}")
             return
     pytest.fail(f"{TRIES} seeds found nothing wrong")
+
+
+def assert_sound(first_seed: int = 0, *, until: Callable[[Report], object], **how: Any) -> None:
+    """Search for a run that reaches what the test is about. No run on the way may have a violation."""
+    for seed in range(first_seed, first_seed + TRIES):
+        report = simulate(seed, **how)
+        assert not report.violations, report
+        if until(report):
+            return
+    pytest.fail(f"{TRIES} seeds have not reached it")

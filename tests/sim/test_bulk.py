@@ -6,12 +6,11 @@ from typing import Any
 
 import pytest
 
-from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.bulk import jobs, stored
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.tables import alter_table
-from tests.sim.seeds import assert_noticed
+from tests.sim.seeds import assert_noticed, assert_sound
 from tests.sim.test_rewrites import REWRITES
 from tests.written_files import written_files
 
@@ -36,14 +35,12 @@ def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return written_files(monkeypatch, jobs.Copying)
 
 
-def run(seed: int, **more: Any) -> Report:
-    return simulate(seed, minutes=MINUTES, workload="ddl", nodes=3, **more)
+def run(seed: int, **more: Any) -> None:
+    assert_sound(seed, minutes=MINUTES, workload="ddl", nodes=3, **more)
 
 
 def test_files_are_linked_whole_or_not_at_all_under_any_fault(written: list[int]) -> None:
-    report = run(521)
-    assert not report.violations, report
-    assert written
+    run(521, until=lambda _: written)
 
 
 @pytest.mark.mutant
@@ -62,6 +59,4 @@ def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.slow
 def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
-    report = run(523, faults=("move", "split"))
-    assert not report.violations, report
-    assert written
+    run(523, faults=("move", "split"), until=lambda _: written)

@@ -9,9 +9,8 @@ import pytest
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.fragments import Fragments
 from shardforge.shard.state.command import Outcome
-from shardforge.sim.run import simulate
 from shardforge.txn.coordinator import Coordinator
-from tests.sim.seeds import assert_noticed
+from tests.sim.seeds import assert_noticed, assert_sound
 
 
 @pytest.fixture(autouse=True)
@@ -38,9 +37,7 @@ def begun(monkeypatch: pytest.MonkeyPatch) -> list[Fragments]:
     ],
 )
 def test_commits_are_whole_and_in_order_under_faults(seed: int, how: dict[str, Any], begun: list[Fragments]) -> None:
-    report = simulate(seed, minutes=0.2, **how)
-    assert not report.violations, report
-    assert len(begun) > 50
+    assert_sound(seed, minutes=0.2, **how, until=lambda _: len(begun) > 50)
 
 
 @pytest.mark.mutant

@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 
 from shardforge.shard.locks.pending import PendingCommit
-from shardforge.sim.run import Report, simulate
 from shardforge.sql.bulk import encoding
 from shardforge.sql.copy import bulk
 from shardforge.txn.transaction import Transaction
-from tests.sim.seeds import assert_noticed
+from tests.sim.seeds import assert_noticed, assert_sound
 from tests.slow import slow_after
 from tests.written_files import written_files
 
@@ -28,23 +27,18 @@ def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return written_files(monkeypatch, encoding.Encode)
 
 
-def run(seed: int, **more: Any) -> Report:
-    return simulate(seed, minutes=MINUTES, workload="loads", nodes=3, **more)
+def run(seed: int, **more: Any) -> None:
+    assert_sound(seed, minutes=MINUTES, workload="loads", nodes=3, **more)
 
 
 @pytest.mark.parametrize("seed", slow_after(0, [530, 531]))
 def test_a_copy_is_there_whole_or_not_at_all_under_any_fault(seed: int, written: list[int]) -> None:
-    report = run(seed)
-    assert not report.violations, report
-    assert written
+    run(seed, until=lambda _: written)
 
 
 @pytest.mark.slow
 def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
-    report = run(541, faults=("move", "split"))
-    assert not report.violations, report
-    assert written
-    assert report.moves
+    run(541, faults=("move", "split"), until=lambda report: written and report.moves)
 
 
 @pytest.mark.mutant

@@ -18,7 +18,7 @@ from shardforge.shard.state.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
 from tests.sim.mutation import mutated
-from tests.sim.seeds import assert_noticed
+from tests.sim.seeds import assert_noticed, assert_sound
 
 SEEDS = max(5, int(os.environ.get("SIM_SEEDS", "100")) * 2 // 10)
 FIRST_SEED = 200
@@ -103,7 +103,10 @@ def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
 
 
 def test_a_replica_that_is_repaired_while_its_shard_grows_holds_what_the_others_do() -> None:
-    report = simulate(22, minutes=0.05, workload="counter", faults=("damage", "merge"))
-    assert report.merges
-    assert report.damages
-    assert not report.violations
+    assert_sound(
+        22,
+        minutes=0.05,
+        workload="counter",
+        faults=("damage", "merge"),
+        until=lambda report: report.merges and report.damages,
+    )

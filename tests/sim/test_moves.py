@@ -15,7 +15,7 @@ from shardforge.sim import cluster
 from shardforge.sim.run import simulate
 from shardforge.sql.execute.remote_filter import terms
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
-from tests.sim.seeds import assert_noticed
+from tests.sim.seeds import assert_noticed, assert_sound
 
 MINUTES = 0.25
 
@@ -24,22 +24,14 @@ MINUTES = 0.25
 @pytest.mark.parametrize("seed", range(300, 304))
 def test_shards_that_move_lose_nothing(seed: int) -> None:
     workload = ("bank", "append", "counter", "register")[seed % 4]
-    report = simulate(seed, minutes=MINUTES, workload=workload, nodes=5, faults=("move", "split"))
-    assert not report.violations, report
-    assert report.moves, report
+    assert_sound(
+        seed, minutes=MINUTES, workload=workload, nodes=5, faults=("move", "split"), until=lambda report: report.moves
+    )
 
 
 @pytest.mark.slow
 def test_a_shard_moves_under_every_fault() -> None:
-    """Few seeds move a shard, and any change of timing changes which. So the runs go on until one has."""
-    moves = 0
-    for seed in range(40):
-        report = simulate(seed, minutes=MINUTES, workload="bank", nodes=5)
-        assert not report.violations, report
-        moves += report.moves
-        if moves and seed >= 2:
-            break
-    assert moves
+    assert_sound(minutes=MINUTES, workload="bank", nodes=5, until=lambda report: report.moves and report.seed >= 2)
 
 
 @pytest.mark.slow
@@ -79,9 +71,9 @@ def test_conditions_are_evaluated_where_shards_are_led(monkeypatch: pytest.Monke
         return sifted
 
     monkeypatch.setattr(cluster, "read_remote_filter", counted)
-    report = simulate(320, minutes=MINUTES, workload="ddl", nodes=5, faults=("move", "split"))
-    assert not report.violations, report
-    assert left_out > 1_000
+    assert_sound(
+        320, minutes=MINUTES, workload="ddl", nodes=5, faults=("move", "split"), until=lambda _: left_out > 1_000
+    )
 
 
 # ---- broken builds -----------------------------------------------------------------------------------

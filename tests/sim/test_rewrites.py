@@ -6,12 +6,11 @@ from typing import Any
 
 import pytest
 
-from shardforge.sim.run import Report, simulate
 from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
 from shardforge.sql.ddl.tables import alter_table
 from tests.sim.scenes import Cluster, run_scene, until
-from tests.sim.seeds import assert_noticed
+from tests.sim.seeds import assert_noticed, assert_sound
 from tests.slow import slow_after
 
 MINUTES = 0.25
@@ -43,23 +42,19 @@ def rounds(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return applied
 
 
-def run(seed: int, **more: Any) -> Report:
-    return simulate(seed, minutes=MINUTES, workload="ddl", nodes=(3, 5)[seed % 2], **more)
+def run(seed: int, **more: Any) -> None:
+    assert_sound(seed, minutes=MINUTES, workload="ddl", nodes=(3, 5)[seed % 2], **more)
 
 
 @pytest.mark.parametrize("seed", slow_after(1, range(500, 505)))
 def test_tables_are_written_anew_under_any_fault(seed: int, rounds: list[int]) -> None:
-    report = run(seed)
-    assert not report.violations, report
-    assert rounds
+    run(seed, until=lambda _: rounds)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [512, 510, 511])
 def test_shards_move_and_split_meanwhile(seed: int, rounds: list[int]) -> None:
-    report = run(seed, faults=("move", "split"), streaming=seed == 512)
-    assert not report.violations, report
-    assert sum(rounds)
+    run(seed, faults=("move", "split"), streaming=seed == 512, until=lambda _: sum(rounds))
 
 
 def test_any_node_writes_a_table_anew_while_its_leaders_change(rounds: list[int]) -> None:

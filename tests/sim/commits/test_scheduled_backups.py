@@ -28,6 +28,7 @@ from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.txn.internal import transact
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
+from tests.sim.seeds import assert_noticed
 from tests.slow import slow_after
 
 pytestmark = pytest.mark.interpreted
@@ -380,8 +381,7 @@ def test_full_backups_beside_the_others_bear_all_faults(seed: int, monkeypatch: 
 )
 def test_the_workload_notices_a_broken_schedule(function: Any, old: str, new: str, told: str) -> None:
     with mutated(function, old, new):
-        reports = (simulate(seed, minutes=0.2, workload="scheduled") for seed in range(1, 5))
-        assert any(told in violation for report in reports for violation in report.violations)
+        assert_noticed(1, minutes=0.2, workload="scheduled", by=told)
 
 
 @pytest.mark.mutant

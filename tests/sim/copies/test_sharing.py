@@ -21,9 +21,9 @@ from shardforge.shard.sharing.commit_ends import BUSY_COMMITS
 from shardforge.shard.sharing.loans import LOAN_SECONDS
 from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PAUSES, PERIOD_LOOKS
 from shardforge.sim.network import RAFT
-from shardforge.sim.run import simulate
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, Stage, play
 from tests.sim.scenes import Held, SceneClient, now, until
+from tests.sim.seeds import assert_sound
 
 PERIOD_SECONDS = PERIOD_LOOKS * LOOK_SECONDS
 SEEDS = max(4, int(os.environ.get("SIM_SEEDS", "100")) // 4)
@@ -241,6 +241,11 @@ def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> Non
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.slow] * (seed > 0)) for seed in range(SEEDS)])
 def test_nothing_is_wrong_on_machines_under_all_faults(seed: int) -> None:
-    report = simulate(seed, minutes=0.15, workload=WORKLOADS[seed % len(WORKLOADS)], nodes=6, processes=2)
-    assert not report.violations, report
-    assert report.mirror_reads
+    assert_sound(
+        seed,
+        minutes=0.15,
+        workload=WORKLOADS[seed % len(WORKLOADS)],
+        nodes=6,
+        processes=2,
+        until=lambda report: report.mirror_reads,
+    )

@@ -21,6 +21,7 @@ from shardforge.sim.run import simulate
 from shardforge.sim.workloads.standby import leftovers
 from shardforge.sql.catalog import purge
 from tests.sim.mutation import mutated
+from tests.sim.seeds import assert_noticed
 from tests.sim.standby.pair import Pair, on_a_pair, slowed
 from tests.unit.sql.session.test_changefeed import follow as feed_of_t
 
@@ -305,5 +306,4 @@ def test_a_build_that_shows_half_a_backup_is_noticed() -> None:
     alone = "half = self._coordinator.begin(Isolation.READ_COMMITTED); half.put_all([*part.items()][::2], ())"
     alone += "; await half.commit()"
     with mutated(applying.Applier._commit_step, "await transaction.stream()", alone):
-        report = simulate(2, minutes=0.15, workload="standby", faults=("slow-disk",))
-    assert any("as the first cluster never did" in violation for violation in report.violations)
+        assert_noticed(2, minutes=0.15, workload="standby", faults=("slow-disk",), by="as the first cluster never did")
