@@ -1,17 +1,21 @@
-"""Ways to wait that statements may use. These run in flows that are no tasks, where asyncio's timeouts fail."""
+"""Tasks with owners, and ways to wait that also work in flows, which are no tasks and so lack asyncio's timeouts.
+
+A task belongs to a `Tasks`, or to the caller of `spawn`. In both cases a bug that ends it is logged at once.
+Work that repeats is a job (`jobs`).
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Iterable
+from collections.abc import Awaitable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 from shardforge.errors import DatabaseError
 
 T = TypeVar("T")
 
-log = logging.getLogger("shardforge.shard")
+log = logging.getLogger("shardforge.jobs")
 
 
 def settle(future: asyncio.Future[T], value: T) -> None:
@@ -78,6 +82,25 @@ class Signal:
                 timer.cancel()
 
 
+def spawn(work: Awaitable[T], name: str | None = None) -> asyncio.Task[T]:
+    """Begin a task that the caller owns: it keeps the task, and awaits or cancels it before it ends itself."""
+    task = asyncio.get_running_loop().create_task(work if isinstance(work, Coroutine) else _awaited(work), name=name)
+    task.add_done_callback(_report)
+    return task
+
+
+async def _awaited(work: Awaitable[T]) -> T:
+    return await work
+
+
+def _report(task: asyncio.Task[Any]) -> None:
+    error = None if task.cancelled() else task.exception()
+    if isinstance(error, DatabaseError):
+        log.debug('the task "%s" has ended: SQLSTATE %s', task.get_name(), error.sqlstate)  # a message may quote a row
+    elif error is not None:
+        log.error("work in the background has ended on an internal error", exc_info=error)
+
+
 class Tasks:
     """Work in the background that ends with its owner. A DatabaseError ends a task quietly; others are logged."""
 
@@ -85,9 +108,9 @@ class Tasks:
         self._running: dict[asyncio.Task[Any], None] = {}
         self._cancelled = False
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Begin work."""
-        task = asyncio.get_running_loop().create_task(work)
+        task = asyncio.get_running_loop().create_task(work, name=name)
         self._running[task] = None
         task.add_done_callback(self._ended)
         if self._cancelled:
@@ -96,11 +119,7 @@ class Tasks:
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         del self._running[task]
-        error = None if task.cancelled() else task.exception()
-        if isinstance(error, DatabaseError):
-            log.debug("work in the background has ended: %s", error)
-        elif error is not None:
-            log.error("work in the background has ended on an internal error", exc_info=error)
+        _report(task)
 
     def cancel(self) -> None:
         """End all work, and what is begun from now on."""

@@ -1,0 +1,164 @@
+"""Background jobs. Each declares one round of work and its trigger, and one runner repeats, logs and counts them.
+
+    runner.start(Job("scrub", Lifetime.PROCESS, scrub.run, trigger=5.0), owner)
+
+A round raises what it cannot handle. A DatabaseError or OSError is expected. Any other exception is a bug: it is logged
+with its traceback, which fails a simulation. After either, the runner backs off and repeats the round without waiting
+for the trigger, because the failed round may have consumed that event.
+
+Invariant: no error ends a job, unless the job stops its owner for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import KW_ONLY, dataclass
+from math import inf
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from shardforge.errors import DatabaseError, QueryError, StorageError
+from shardforge.ports import Clock
+from shardforge.scheduler.waiting import Tasks
+from shardforge.telemetry.jobs import JobStatus
+
+FAILING_SECONDS: Final = 60.0
+"""A job keeps failing once all its rounds have failed for this long. An election or a restart takes less."""
+FORGET_SECONDS: Final = 600.0
+"""Failures stop counting when no other follows for this long, because a sound round may last for days."""
+LOG_SECONDS: Final = 60.0
+"""A job logs the same error once in this time."""
+_EXPECTED: Final = (DatabaseError, OSError, asyncio.CancelledError)
+"""The last comes from a future that a round has awaited, and that somebody else has cancelled."""
+
+log = logging.getLogger("shardforge.jobs")
+
+
+class Lifetime(enum.StrEnum):
+    """What a job ends with, at the latest."""
+
+    PROCESS = "process"
+    INCARNATION = "incarnation"
+    CONTROLLER = "controller"
+    TENURE = "tenure"
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """The declaration of a job. docs/monitoring.md lists the names."""
+
+    name: str
+    lifetime: Lifetime
+    run: Callable[[], Awaitable[object]]
+    """One round."""
+    trigger: float | Callable[[], Awaitable[object]] | None
+    """The seconds before each round, or a function that returns when one is due. None: one success ends the job."""
+    _: KW_ONLY
+    at_once: bool = False
+    """Whether the first round comes before the trigger."""
+    backoff: tuple[float, float] = (1.0, 10.0)
+    """The first and the longest pause after a failure, in seconds."""
+    scope: Callable[[], AbstractAsyncContextManager[object]] = nullcontext
+    """Encloses all rounds of one lifetime. It is not repeated, so work that can fail belongs in the round."""
+    stop_owner: Callable[[], object] | None = None
+    """For a job that cannot safely repeat: called after a bug, or after any error of a job without a trigger."""
+    subject: int = 0
+    """Distinguishes jobs of one name, such as by their shard."""
+
+
+class _Streak(NamedTuple):
+    """Failures in a row: the times of the first and the last, and the pause after that."""
+
+    first: float
+    last: float
+    pause: float
+
+
+class Runner:
+    """Runs the jobs of one node."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._statuses: dict[str, JobStatus] = {}
+        self._streaks: dict[tuple[str, int], _Streak] = {}
+        self._logged_at: dict[str, float] = {}
+
+    def start(self, job: Job, owner: Tasks) -> asyncio.Task[None]:
+        """Run a job until its owner ends, or its task is cancelled."""
+        return owner.spawn(self._run(job), job.name)
+
+    def statuses(self) -> list[JobStatus]:
+        """All jobs that this node has started, by name."""
+        self._forget_old_failures()
+        failing = {name for (name, _), streak in self._streaks.items() if streak.last - streak.first >= FAILING_SECONDS}
+        return [replace(status, failing=name in failing) for name, status in sorted(self._statuses.items())]
+
+    async def _run(self, job: Job) -> None:
+        status = self._statuses.setdefault(job.name, JobStatus(job.name, job.lifetime.value))
+        status.running += 1
+        try:
+            async with job.scope():
+                await self._repeat(job, status)
+        finally:
+            status.running -= 1
+
+    async def _repeat(self, job: Job, status: JobStatus) -> None:
+        task, key, trigger = asyncio.current_task(), (job.name, job.subject), None if job.at_once else job.trigger
+        assert task is not None, "`start` has made one"
+        while not task.cancelling():  # a round may swallow its cancellation, or replace it with an error
+            try:
+                if key in self._streaks:
+                    await self._clock.sleep(self._streaks[key].pause)
+                elif trigger is not None:
+                    await (trigger() if callable(trigger) else self._clock.sleep(trigger))
+                await job.run()
+            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is logged and counted
+                is_bug = not isinstance(error, _EXPECTED)
+                if is_bug or not task.cancelling():
+                    self._note_failure(job, error)
+                if job.stop_owner is not None and (is_bug or job.trigger is None) and not task.cancelling():
+                    job.stop_owner()
+                    return  # the streak stays, so the successor backs off
+            else:
+                status.succeeded_us, trigger = self._clock.wall_us(), job.trigger
+                self._streaks.pop(key, None)
+                if trigger is None:
+                    return
+        self._streaks.pop(key, None)
+        raise asyncio.CancelledError
+
+    def _note_failure(self, job: Job, error: BaseException) -> None:
+        self._forget_old_failures()
+        now, status, (shortest, longest) = self._now(), self._statuses[job.name], job.backoff
+        first, _, pause = self._streaks.get((job.name, job.subject), _Streak(now, now, 0.0))
+        self._streaks[job.name, job.subject] = _Streak(first, now, min(max(2 * pause, shortest), longest))
+        level, text = _described(error)
+        if text != status.error or now - self._logged_at.get(job.name, -inf) >= LOG_SECONDS:
+            self._logged_at[job.name] = now
+            level = level if now - first < FAILING_SECONDS else max(level, logging.WARNING)
+            log.log(
+                level, 'the job "%s" has failed: %s', job.name, text, exc_info=error if level == logging.ERROR else None
+            )
+        status.failures += 1
+        status.error, status.failed_us = text, self._clock.wall_us()
+
+    def _forget_old_failures(self) -> None:
+        since = self._now() - FORGET_SECONDS
+        self._streaks = {key: streak for key, streak in self._streaks.items() if streak.last > since}
+
+    def _now(self) -> float:
+        return self._clock.monotonic_ns() / 1e9
+
+
+def _described(error: BaseException) -> tuple[int, str]:
+    """The log level and the text of an error."""
+    if not isinstance(error, _EXPECTED):
+        return logging.ERROR, f"internal error ({type(error).__name__})"
+    if isinstance(error, QueryError):
+        return logging.WARNING, f"SQLSTATE {error.sqlstate}"  # its message may quote a row
+    return logging.WARNING if isinstance(error, StorageError | OSError) else logging.INFO, str(error) or repr(error)
