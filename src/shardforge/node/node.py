@@ -56,6 +56,7 @@ from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
 from shardforge.ports import Network
 from shardforge.rpc.calls import Method
+from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import is_trusted, origin_of
 from shardforge.server.grpc.gateway import Gateway
@@ -128,6 +129,7 @@ class Node:
         self.machine = machine
         self.telemetry = Telemetry()
         self.clock = SystemClock()
+        self.jobs = Runner(self.clock)
         self.host: Host | None = None
         self.services: ShardServices | None = None
         self.lifecycle: Lifecycle | None = None
@@ -211,7 +213,7 @@ class Node:
         config, local, founding = self.config, self._local, self._founding
         allow_nested_routines()
         self._blocking = ThreadBlocking()
-        self._reloader = reloader = Reloader(self.live, self._source, self._address, self.clock)
+        self._reloader = reloader = Reloader(self.live, self._source, self._address, self.clock, self.jobs)
         first_password(config.security)  # a file that cannot be read is told at once
         if libc_order(config.sql.initial_locale or "C") is None:
             raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
@@ -263,6 +265,7 @@ class Node:
             founding.files_of,
             founding.forked,
             memory=memory,
+            jobs=self.jobs,
         )
         retention_us = round(config.storage.gc_retention_sec * 1e6)
         self.services = ShardServices(

@@ -19,7 +19,8 @@ from shardforge.config.live import LiveConfig, awaiting_restart
 from shardforge.config.values import is_wildcard
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime, Runner
+from shardforge.scheduler.waiting import Tasks
 from shardforge.server.tls import Certificates, read_certificates
 from shardforge.telemetry.counters import Labelled
 
@@ -36,12 +37,19 @@ class Reloader:
     """The certificates of a node, and the way to renew them and its configuration."""
 
     def __init__(
-        self, live: LiveConfig, source: Callable[[], Config] | None, address: Callable[[], str], clock: Clock
+        self,
+        live: LiveConfig,
+        source: Callable[[], Config] | None,
+        address: Callable[[], str],
+        clock: Clock,
+        jobs: Runner,
     ) -> None:
         """`source` reads the configuration; None: a program has given it. Raises DatabaseError."""
         config = live.now
         self._taken = self._seen = _stamps(config.security)
         self._refused: Stamps = []
+        self._jobs = jobs
+        self._tasks = Tasks()
         self._watching: asyncio.Task[None] | None = None
         self.certificates = read_certificates(config.security)
         self.users: list[Callable[[Certificates], None]] = []
@@ -114,14 +122,10 @@ class Reloader:
     def watch(self) -> None:
         """Look at the files from now on, if there are any."""
         if self._watching is None and self._live.now.security.tls_certificate:
-            self._watching = asyncio.create_task(self._watch(), name="certificates")
+            job = Job("certificates", Lifetime.PROCESS, self.look, WATCH_SECONDS)
+            self._watching = self._jobs.start(job, self._tasks)
 
-    async def _watch(self) -> None:
-        while True:
-            await self._clock.sleep(WATCH_SECONDS)
-            self.look()
-
-    def look(self) -> None:
+    async def look(self) -> None:
         """Take certificates that have changed. Refused ones are tried again, because they may not be valid yet."""
         security = self._live.now.security
         before, stamps = self._seen, _stamps(security)
@@ -142,7 +146,7 @@ class Reloader:
 
     async def stop(self) -> None:
         """Look at the files no more."""
-        await cancel_all([self._watching])
+        await self._tasks.stop()
 
     def metrics(self) -> dict[str, int | Labelled]:
         """Metrics for monitoring."""

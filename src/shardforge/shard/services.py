@@ -94,9 +94,8 @@ class ShardServices:
     def start(self) -> None:
         """Begin the work in the background."""
         self.client.seed(replica.descriptor for replica in self.host.live if replica.group.alone)
-        garbage = self.leaders.garbage
-        for work in (self.authority.watch, self.timekeeper.run, self.leaders.watch, garbage.run, garbage.run_sweeps):
-            _ = self._tasks.spawn(work())
+        for job in (self.authority.job(), self.timekeeper.job(), self.leaders.job(), *self.leaders.garbage.jobs()):
+            self.host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """End it, and all tenures."""

@@ -13,6 +13,7 @@ from shardforge.config import Config
 from shardforge.config.memory import apportioned
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking, Clock, Network
+from shardforge.scheduler.jobs import Runner
 from shardforge.shard.disk.bootstrap import Lost, joined_shards, open_shards
 from shardforge.shard.disk.files import DiskFiles, MemoryFiles, Shelf
 from shardforge.shard.host.host import FilesOf, Host
@@ -95,6 +96,7 @@ def open_host(
     forked: Shelf | None = None,
     on_failure: Callable[[Replica, Exception], None] = report_failure,
     memory: SharedMemory | None = None,
+    jobs: Runner | None = None,
 ) -> Host:
     """The replicas of a node's directory, or of memory, where `in_memory` may keep them, and `forked` those of splits.
 
@@ -114,7 +116,7 @@ def open_host(
         shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
         files_of = files_on_disk(directory, config, memory)
     options = replica_options(config)
-    host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure)
+    host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure, jobs)
     host.lost.update(lost)
     if directory is not None:
         host.repaired = directory.repaired

@@ -14,31 +14,32 @@ from shardforge.config import ConfigError, load
 from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.node.reloading import Reloader
+from shardforge.scheduler.jobs import Runner
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.process_folders import clear_after_leave
 from tests.secret_volumes import swap_secret
 
 
-def test_a_swapped_secret_is_taken_and_a_bad_one_keeps_the_old_certificate(tmp_path: Path):
+async def test_a_swapped_secret_is_taken_and_a_bad_one_keeps_the_old_certificate(tmp_path: Path):
     authority = new_authority("test", 100)
     first, second, third = (signed(*authority, "node", ["127.0.0.1"], days) for days in (40, 50, 60))
     swap_secret(tmp_path, *first, authority[0])
     live = LiveConfig(load(None, {"SHARDFORGE_SECURITY_CERTS": str(tmp_path)}))
-    reloader, taken = Reloader(live, None, lambda: "127.0.0.1:5432", SystemClock()), []
+    reloader, taken = Reloader(live, None, lambda: "127.0.0.1:5432", SystemClock(), Runner(SystemClock())), []
     reloader.users.append(taken.append)
     old = reloader.certificates
     foreign = signed(*new_authority("other", 100), "node", ["127.0.0.1"], 50)
     for count, bad in enumerate([(second[0], first[1]), (second[0][:200], second[1]), foreign], 1):
         swap_secret(tmp_path, *bad, authority[0])
         for _ in range(3):
-            reloader.look()
+            await reloader.look()
         assert (taken, reloader.certificates is old, reloader.failures) == ([], True, count)
     for good in (second, third):
         swap_secret(tmp_path, *good, authority[0])
-        reloader.look()
+        await reloader.look()
     assert not taken, "files that still change are left alone"
     for _ in range(2):
-        reloader.look()
+        await reloader.look()
     [new] = taken
     assert round((new.expiries["tls_certificate"] - old.expiries["tls_certificate"]).total_seconds() / 86400) == 20
 

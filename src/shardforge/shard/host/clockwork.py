@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.replica.replica import Replica
 
 if TYPE_CHECKING:
@@ -38,42 +39,54 @@ class Clockwork:
         self._clock = clock
         self._sleep = host.sleep
         self._timing = host.timing
+        self._owed = 0.0
+        """The part of a tick that the followers have not had yet."""
+        self._ticks = self._beaten = 0
+        self._due = 1, 0.0
+        """The ticks of the next round, and the milliseconds by which it is late."""
 
-    async def run(self) -> None:
-        """Tick all groups that are awake, until cancelled. Where nothing is urgent, several ticks come at once.
+    def job(self) -> Job:
+        """The job of the ticks. It never backs off for longer than a heartbeat, which would cost elections."""
+        tick = self._timing.tick_ms / 1000
+        return Job(
+            "raft ticks", Lifetime.PROCESS, self.run, self._wait, backoff=(tick, tick * self._timing.heartbeat_ticks)
+        )
+
+    async def _wait(self) -> None:
+        """Sleep until ticks are due. Where nothing is urgent, several come at once.
 
         A pause of the event loop adds no ticks, because the messages of that time have not been read yet.
         """
-        owed = 0.0
-        ticks = beaten = 0
-        while True:
-            steps = self._steps()
-            seconds = self._host.pause(steps * self._timing.tick_ms / 1000)
-            before = self._clock.monotonic_ns()
-            await self._clock.sleep(seconds)
-            late_ms = self._late_ms(before, seconds)
-            if late_ms > LATE_MS:
-                for _ in range(TURNS):  # what arrived during a pause is heard before it counts as silence
-                    await self._clock.sleep(0)
-                late_ms = self._late_ms(before, seconds)
-            for _ in range(steps):
-                self.lag_ms = max(late_ms, self.lag_ms * 0.995)
-                patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
-                owed += 1 / patience
-                followers_too = owed >= 1
-                owed -= followers_too
-                self._sleep.tick_leaders()
-                if followers_too:
-                    self._sleep.tick_followers()
-                for replica in self._host.awake():
-                    if followers_too or replica.led_term:
-                        self._tick_one(replica)
-                ticks += 1
-                if ticks % EXPIRY_TICKS == 0:
-                    self._host.look_after_replicas()
-            if ticks - beaten >= self._timing.heartbeat_ticks:
-                beaten = ticks
-                self._sleep.beat([one.group for one in self._host.awake()], still=self._host.stillness is not None)
+        steps = self._steps()
+        seconds = self._host.pause(steps * self._timing.tick_ms / 1000)
+        before = self._clock.monotonic_ns()
+        await self._clock.sleep(seconds)
+        if self._late_ms(before, seconds) > LATE_MS:
+            for _ in range(TURNS):  # what arrived during a pause is heard before it counts as silence
+                await self._clock.sleep(0)
+        self._due = steps, self._late_ms(before, seconds)
+
+    async def run(self) -> None:
+        """Tick all groups that are awake."""
+        (steps, late_ms), self._due = self._due, (1, 0.0)  # a repeated round must not run ahead of the time
+        for _ in range(steps):
+            self.lag_ms = max(late_ms, self.lag_ms * 0.995)
+            patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
+            self._owed += 1 / patience
+            followers_too = self._owed >= 1
+            self._owed -= followers_too
+            self._sleep.tick_leaders()
+            if followers_too:
+                self._sleep.tick_followers()
+            for replica in self._host.awake():
+                if followers_too or replica.led_term:
+                    self._tick_one(replica)
+            self._ticks += 1
+            if self._ticks % EXPIRY_TICKS == 0:
+                self._host.look_after_replicas()
+        if self._ticks - self._beaten >= self._timing.heartbeat_ticks:
+            self._beaten = self._ticks
+            self._sleep.beat([one.group for one in self._host.awake()], still=self._host.stillness is not None)
 
     @staticmethod
     def _tick_one(replica: Replica) -> None:

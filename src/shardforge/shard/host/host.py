@@ -18,6 +18,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.raft.messages import HOST_MESSAGES
 from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
+from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.disk.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.disk.space import NodeSpace
@@ -75,8 +76,10 @@ class Host:
         options: ReplicaOptions,
         randomness: random.Random,
         on_failure: Callable[[Replica, Exception], None],
+        jobs: Runner | None = None,
     ) -> None:
         self.node = node
+        self.jobs = jobs or Runner(clock)
         self.gate = VersionGate()
         self.detours = network = Detours(node, network)
         self.peers = Peers(network, clock, self._on_raft)
@@ -438,8 +441,8 @@ class Host:
         for replica in self.replicas:
             replica.start()
         self._started = True
-        _ = self._tasks.spawn(self.clockwork.run())
-        _ = self._tasks.spawn(self.scrub.run())
+        self.jobs.start(self.clockwork.job(), self._tasks)
+        self.jobs.start(self.scrub.job(), self._tasks)
 
     def awake(self) -> list[Replica]:
         """The replicas that do not sleep."""

@@ -13,6 +13,7 @@ from functools import partial
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.replica.replica import Replica
 
 WEEK_SECONDS = 7 * 86_400
@@ -45,17 +46,19 @@ class Scrub:
         self._random = randomness
         self._rate = rate
 
+    def job(self) -> Job:
+        """The job that reads."""
+        return Job("scrub", Lifetime.PROCESS, self.run, REST_SECONDS)
+
     async def run(self) -> None:
-        """Read until cancelled, in another order each time: a node that restarts often reads everything too."""
-        while True:
-            await self._clock.sleep(REST_SECONDS)
-            replicas = list(self._replicas())
-            self._random.shuffle(replicas)
-            for replica in replicas:
-                try:
-                    await self._read(replica)
-                except (DatabaseError, OSError) as error:  # damage is remembered where it was met
-                    log.debug("shard %d was not read to its end: %s", replica.id, error)
+        """Read all replicas, in another order each time: a node that restarts often reads everything too."""
+        replicas = list(self._replicas())
+        self._random.shuffle(replicas)
+        for replica in replicas:
+            try:
+                await self._read(replica)
+            except (DatabaseError, OSError) as error:  # damage is remembered where it was met
+                log.debug("shard %d was not read to its end: %s", replica.id, error)
 
     async def _read(self, replica: Replica) -> None:
         pace = self._pace()  # once, because it asks every replica

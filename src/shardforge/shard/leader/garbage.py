@@ -28,6 +28,7 @@ from shardforge import limits
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, META_SHARD, ShardId, Timestamp
 from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
 from shardforge.shard.leader.dirt_watch import DirtWatch
@@ -36,7 +37,6 @@ from shardforge.shard.locks.pending import Pending
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.state.command import Collect, KeyValue, Outcome
 from shardforge.storage import mvcc
-from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
 if TYPE_CHECKING:
@@ -146,6 +146,10 @@ class GarbageCollector:
         self._last = Timestamp(0)
         self._idle_since_us = 0
         """When `_last` was first seen as the last timestamp."""
+        self._ticked_us = clock.monotonic_ns() // 1000
+        self._swept_with = False, Timestamp(0)
+        """Whether a disk was nearly full, and `deletions_since`, at the last pass over all shards."""
+        self._seconds_to_pass = SWEEP_DELAY_SECONDS
 
     def adopt(self, leader: Leader) -> None:
         """A tenure begins. It knows only in which spans earlier leaders may have left garbage."""
@@ -294,20 +298,21 @@ class GarbageCollector:
                 keys += mvcc.garbage_of(leader.engine, key, horizon)
         return keys
 
+    def jobs(self) -> list[Job]:
+        """The jobs that remove queued garbage, and that search for the rest."""
+        return [
+            Job("garbage collection", Lifetime.PROCESS, self.run, INTERVAL_SECONDS, backoff=(INTERVAL_SECONDS, 1.0)),
+            Job("garbage sweeps", Lifetime.PROCESS, self.run_sweeps, TICK_SECONDS),
+        ]
+
     async def run(self) -> None:
-        """Collect until cancelled."""
-        ticked_us = self._now_us()
-        while True:
-            await self._clock.sleep(INTERVAL_SECONDS)
-            if self._now_us() - ticked_us >= int(TICK_SECONDS * 1e6):
-                ticked_us = self._now_us()
-                self._tick()
-            self._age_dirt()
-            try:
-                while self.collect() or self._unsorted:
-                    await self._clock.sleep(PAUSE_SECONDS)
-            except DamageError as error:
-                logger.debug("garbage stays until damaged files are repaired: %s", error)
+        """Collect what has passed the horizon."""
+        if self._now_us() - self._ticked_us >= int(TICK_SECONDS * 1e6):
+            self._ticked_us = self._now_us()
+            self._tick()
+        self._age_dirt()
+        while self.collect() or self._unsorted:
+            await self._clock.sleep(PAUSE_SECONDS)
 
     def _tick(self) -> None:
         """Note what waits for the horizon or for compactions, and move the horizon of an idle cluster."""
@@ -341,29 +346,20 @@ class GarbageCollector:
         return len(young) > 0 and self._oracle.timeline.age_us(min(young), self._last) + idle_us > kept_us
 
     async def run_sweeps(self) -> None:
-        """Sweep each shard some time after its tenure began, and again where garbage is known; one at a time."""
-        lacked, remembered = False, Timestamp(0)
-        while True:
-            lacks = await self._between_rounds()
-            if lacks and not lacked:  # what an earlier sweep kept for its retention may go now
-                self._unswept = dict.fromkeys(self._led, self._oracle.last)
-            since = self._oracle.horizon.deletions_since
-            for shard, leader in list(self._led.items()):
-                if shard in self._unswept or since != remembered:
-                    await self._clean(leader, sweeps=shard in self._unswept)
-                    await self._sweep_known()  # a round over large shards takes hours
-            lacked, remembered = lacks, since
-
-    async def _between_rounds(self) -> bool:
-        """Sweep only for known garbage until the next round is due; whether a disk is nearly full."""
-        left = SWEEP_DELAY_SECONDS
-        while left > 0:
-            await self._clock.sleep(min(left, TICK_SECONDS))
-            left -= TICK_SECONDS
-            await self._sweep_known()
-            if self._lacks_space():
-                return True
-        return False
+        """Sweep where garbage is known, and each shard some time after its tenure began; one at a time."""
+        await self._sweep_known()
+        self._seconds_to_pass -= TICK_SECONDS
+        lacks, since = self._lacks_space(), self._oracle.horizon.deletions_since
+        if self._seconds_to_pass > 0 and not lacks:
+            return
+        lacked, remembered = self._swept_with
+        if lacks and not lacked:  # what an earlier sweep kept for its retention may go now
+            self._unswept = dict.fromkeys(self._led, self._oracle.last)
+        for shard, leader in list(self._led.items()):
+            if shard in self._unswept or since != remembered:
+                await self._clean(leader, sweeps=shard in self._unswept)
+                await self._sweep_known()  # a pass over large shards takes hours
+        self._swept_with, self._seconds_to_pass = (lacks, since), SWEEP_DELAY_SECONDS
 
     async def _sweep_known(self) -> None:
         """Sweep the shards whose garbage has passed the horizon, and those whose stones have done their job."""

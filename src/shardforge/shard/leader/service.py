@@ -8,6 +8,7 @@ from functools import partial
 from shardforge.ids import NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls import lock_messages, messages
 from shardforge.shard.calls.backup_messages import ReadChangedPortion
@@ -171,7 +172,11 @@ class Leaders:
             self._orphans[shard] = Orphans(leader, self.client, self.calls)
             self.garbage.adopt(leader)
             self.counters.reclaims += 1
-            _ = leader.tasks.spawn(self._begin(leader, self._former.pop(shard, None)))
+            begin, renew = partial(self._begin, leader, self._former.pop(shard, None)), partial(self.renew, leader)
+            job = Job(
+                "lock reclaim", Lifetime.TENURE, begin, None, backoff=(0.02, 1.0), stop_owner=renew, subject=shard
+            )
+            self.host.jobs.start(job, leader.tasks)
 
     async def _begin(self, leader: Leader, former: NodeId | None) -> None:
         await begin_tenure(leader, former, self.client, self.calls, self._authority)
@@ -213,13 +218,17 @@ class Leaders:
                 leader.has_strays = True
                 self.counters.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
 
-    async def watch(self) -> None:
-        """Look after slow calls and orphans, until cancelled."""
-        while True:
-            await self.clock.sleep(self.host.pause(TICK_SECONDS))
-            self._inbox.tick()
-            self.client.tick(TICK_SECONDS)
-            self._tick_orphans()
+    def job(self) -> Job:
+        """The job that looks after slow calls and orphans."""
+        return Job("calls and orphans", Lifetime.PROCESS, self._tick, self._wait, backoff=(TICK_SECONDS, TICK_SECONDS))
+
+    async def _wait(self) -> None:
+        await self.clock.sleep(self.host.pause(TICK_SECONDS))
+
+    async def _tick(self) -> None:
+        self._inbox.tick()
+        self.client.tick(TICK_SECONDS)
+        self._tick_orphans()
 
     def _tick_orphans(self) -> None:
         stillness = self.host.stillness

@@ -11,13 +11,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import INCARNATIONS_MAX, NodeId, Timestamp
 from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.shard.calls.messages import Allocate, Join, Leave, MovedError, News, Renew, Reserve
 from shardforge.shard.host.host import Host
@@ -318,22 +318,20 @@ class Authority:
         horizon = horizon_of(readers, state.protected[1], lacks_space=self.lacks_space, full=self.full)
         return self._news(state, [call.incarnation], call, horizon)
 
-    async def watch(self) -> None:
-        """Declare silent processes dead, until cancelled. A pause of this process counts as one tick."""
-        while True:
-            await self._clock.sleep(TICK_SECONDS)
-            state = self.state
-            if state is None:
-                continue
-            members = state.meta.machine.ledger.roster.members
-            state.silences = {
-                incarnation: self._silence(state, incarnation, node) for incarnation, node in members.items()
-            }
-            dead = [incarnation for incarnation, seconds in state.silences.items() if seconds >= DEAD_SECONDS]
-            if dead and not state.enrolling:
-                log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
-                with suppress(ConsensusError):  # the next tick tries again
-                    await self._enrol(state, dead, {})
+    def job(self) -> Job:
+        """The job that declares silent processes dead. A pause of this process counts as one tick."""
+        return Job("roster", Lifetime.PROCESS, self._tick, TICK_SECONDS, backoff=(TICK_SECONDS, TICK_SECONDS))
+
+    async def _tick(self) -> None:
+        state = self.state
+        if state is None:
+            return
+        members = state.meta.machine.ledger.roster.members
+        state.silences = {incarnation: self._silence(state, incarnation, node) for incarnation, node in members.items()}
+        dead = [incarnation for incarnation, seconds in state.silences.items() if seconds >= DEAD_SECONDS]
+        if dead and not state.enrolling:
+            log.warning("the processes of nodes %s are silent, and declared dead", [members[one] for one in dead])
+            await self._enrol(state, dead, {})
 
     def _silence(self, state: ControllerState, incarnation: int, node: NodeId) -> float:
         """A process's silence after one more look."""

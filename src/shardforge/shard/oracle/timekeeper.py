@@ -18,6 +18,7 @@ import msgspec
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.rpc.calls import Calls, Method
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.host.host import Host
 from shardforge.shard.oracle.authority import Authority, ControllerState
@@ -93,6 +94,8 @@ class Timekeeper:
         self._nodes = nodes
         self._clock = clock
         self._tasks = tasks
+        self._pause: float | None = None
+        """The seconds until the next comparison; None if this node was not the controller in the last round."""
         self._right_base_us: int | None = None
         self._is_wrong = False
         self._verdicts: dict[NodeId, int] = {}
@@ -128,17 +131,21 @@ class Timekeeper:
 
     # ---- at the controller -----------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Compare clocks whenever this node leads the meta shard, until cancelled."""
-        authority = self._authority
-        while True:
-            state = authority.state
-            if state is None:
-                self.offsets, self._verdicts, self._waiting_since_ns = {}, {}, None
-                if not await authority.time_wanted.wait(ROUND_SECONDS):
-                    self._hand_overs = 0
-            elif pause := await self._compare(state):
-                await authority.time_wanted.wait(pause)
+    def job(self) -> Job:
+        """The job that compares clocks whenever this node leads the meta shard."""
+        return Job("clock comparison", Lifetime.PROCESS, self._round, self._wait, at_once=True, backoff=(0.1, 1.0))
+
+    async def _round(self) -> None:
+        if (state := self._authority.state) is None:
+            self.offsets, self._verdicts, self._waiting_since_ns, self._pause = {}, {}, None, None
+        else:
+            self._pause = await self._compare(state)
+
+    async def _wait(self) -> None:
+        if self._pause:
+            await self._authority.time_wanted.wait(self._pause)
+        elif self._pause is None and not await self._authority.time_wanted.wait(ROUND_SECONDS):
+            self._hand_overs = 0
 
     async def _compare(self, state: ControllerState) -> float:
         """Make one round, and return the seconds until the next."""
