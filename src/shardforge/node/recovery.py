@@ -25,7 +25,7 @@ from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp
 from shardforge.shard.disk.bootstrap import joined_shards
-from shardforge.shard.disk.files import metadata_of
+from shardforge.shard.disk.files import DiskFiles, metadata_of
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
@@ -38,7 +38,7 @@ from shardforge.storage import process_folders
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.layout import DataDirectory
-from shardforge.txn.hosts import files_on_disk
+from shardforge.txn.hosts import rocksdb_engines
 from shardforge.txn.shards.shardmap import ShardRow, existing, load_rows
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
@@ -160,7 +160,7 @@ def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
 @contextmanager
 def opened(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Iterator[tuple[Engine, ShardLog]]:
     """A replica's engine and log."""
-    engine, log = files_on_disk(directory, config)(shard).open()
+    engine, log = DiskFiles(directory, shard.id, rocksdb_engines(config)).open()
     try:
         yield engine, log
     finally:

@@ -46,7 +46,7 @@ class DiskWatch:
     def __init__(self, host: Host, directory: DataDirectory, blocking: Blocking, clock: Clock) -> None:
         self._host = host
         self._directory = directory
-        self._disk = Disk(directory.path)
+        self._disk = Disk(directory.files, directory.path)
         self._blocking = blocking
         self._clock = clock
         self._cleaned_at = self._worse_at = float("-inf")

@@ -3,6 +3,8 @@
 A replica has one `Engine` and one log, and calls both synchronously. `mvcc` lays versions over the engine's pairs.
 
     engine      the port: get, scan, write a batch, snapshot, flush, checkpoint
+    engines     the port that opens engines by their folders
+    files       the port for files, and the real ones
     memory      an engine in a sorted map, which can lose what was not flushed
     rocksdb/    an engine in RocksDB, one instance for each shard
     mvcc        versions, intents, records and the applied index inside one engine

@@ -6,14 +6,12 @@ damaged. Nothing else reads it, so all of it may be deleted at any time.
 
 from __future__ import annotations
 
-import os
-import shutil
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
 
-from shardforge.storage.files import Files
+from shardforge.storage.files import Files, make_durable_folder, matching, write_whole
 
 FOLDER: Final = "damaged"
 REASON: Final = "damage.txt"
@@ -22,55 +20,60 @@ BYTES_MAX: Final = 256 << 20
 
 def put_aside(files: Files, shard: Path, damaged: Path, reason: str) -> Path:
     """Move a replica's closed folder to `damaged`, with the reason in a file; after a crash it is here or there."""
-    damaged.mkdir(mode=0o700, exist_ok=True)
-    target = next(path for number in count(1) if not (path := damaged / f"{shard.name}.{number}").exists())
+    target = _free_name(files, damaged, shard.name)
     files.rename(shard, target)
     files.sync_folder(shard.parent)
     files.sync_folder(damaged)
-    (target / REASON).write_text(reason + "\n", encoding="utf-8")
-    shrink(damaged, BYTES_MAX)
+    write_whole(files, target / REASON, f"{reason}\n".encode())
+    shrink(files, damaged, BYTES_MAX)
     return target
 
 
-def link_aside(folder: Path, damaged: Path, name: str, reason: str) -> None:
+def link_aside(files: Files, folder: Path, damaged: Path, name: str, reason: str) -> None:
     """Give a folder's files second names in `damaged`, with the reason beside them."""
-    damaged.mkdir(mode=0o700, exist_ok=True)
-    target = next(path for number in count(1) if not (path := damaged / f"{name}.{number}").exists())
-    target.mkdir(mode=0o700)
-    for file in folder.iterdir():
-        if file.is_file():
-            with suppress(FileNotFoundError):  # an engine that still runs here has removed it
-                os.link(file, target / file.name)
-    (target / REASON).write_text(reason + "\n", encoding="utf-8")
-    shrink(damaged, BYTES_MAX)
+    target = _free_name(files, damaged, name)
+    files.make_folder(target)
+    for file in files.entries(folder):
+        with suppress(FileNotFoundError):  # an engine that still runs here has removed it
+            if not files.status(file).is_folder:
+                files.link(file, target / file.name)
+    write_whole(files, target / REASON, f"{reason}\n".encode())
+    shrink(files, damaged, BYTES_MAX)
 
 
-def shrink(damaged: Path, bytes_max: int) -> None:
+def _free_name(files: Files, damaged: Path, name: str) -> Path:
+    make_durable_folder(files, damaged)
+    return next(path for number in count(1) if not files.exists(path := damaged / f"{name}.{number}"))
+
+
+def shrink(files: Files, damaged: Path, bytes_max: int) -> None:
     """Delete what is kept beyond `bytes_max` bytes."""
-    if not damaged.exists():
-        return
-    kept = sorted(damaged.iterdir(), key=lambda path: path.stat().st_mtime_ns)
-    sizes = {path: _size(path) for path in kept}
+    kept = sorted(matching(files, damaged, "*"), key=lambda path: files.status(path).modified_ns)
+    sizes = {path: sum(_sizes(files, path).values()) for path in kept}
     for path in kept[:-1] if bytes_max else kept:
         if sum(sizes.values()) <= bytes_max:
             return
-        shutil.rmtree(path)
+        files.remove_folder(path)
         del sizes[path]
     if bytes_max and kept:
-        _thin(kept[-1], sizes[kept[-1]] - bytes_max)
+        _thin(files, kept[-1], sizes[kept[-1]] - bytes_max)
 
 
-def _thin(replica: Path, spare: int) -> None:
+def _thin(files: Files, replica: Path, spare: int) -> None:
     """Delete files of `spare` bytes, those last that the reason names."""
-    note = replica / REASON
-    reason = note.read_text(encoding="utf-8") if note.exists() else ""
-    files = [path for path in replica.rglob("*") if path.is_file() and path != note]
-    for path in sorted(files, key=lambda path: (path.name in reason, -path.stat().st_size)):
+    sizes, note = _sizes(files, replica), replica / REASON
+    reason = files.read(note).decode() if sizes.pop(note, 0) else ""
+    for path in sorted(sizes, key=lambda path: (path.name in reason, -sizes[path])):
         if spare <= 0:
             return
-        spare -= path.stat().st_size
-        path.unlink()
+        spare -= sizes[path]
+        files.remove(path)
 
 
-def _size(folder: Path) -> int:
-    return sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
+def _sizes(files: Files, folder: Path) -> dict[Path, int]:
+    """The sizes of all files below a folder."""
+    sizes: dict[Path, int] = {}
+    for path in matching(files, folder, "*"):
+        status = files.status(path)
+        sizes |= _sizes(files, path) if status.is_folder else {path: status.size}
+    return sizes

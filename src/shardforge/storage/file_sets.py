@@ -7,7 +7,7 @@ All methods block.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from google_crc32c import value as crc32c
@@ -87,7 +87,8 @@ class MemoryExport:
 class MemoryImport:
     """Takes the file of a `MemoryExport`."""
 
-    def __init__(self) -> None:
+    def __init__(self, make_engine: Callable[[dict[bytes, bytes]], Engine] = MemoryEngine) -> None:
+        self._make_engine = make_engine
         self._pieces: list[bytes] = []
 
     def begin(self, files: Sequence[ListedFile]) -> None:
@@ -103,7 +104,7 @@ class MemoryImport:
         data = whole[:-_CHECKSUM_BYTES]
         if whole[-_CHECKSUM_BYTES:] != crc32c(data).to_bytes(_CHECKSUM_BYTES):
             raise DamageError("the pairs of another node have a wrong checksum")
-        return MemoryEngine(dict(read_pairs(data)))
+        return self._make_engine(dict(read_pairs(data)))
 
     def drop(self) -> None:
         """Forget the bytes."""

@@ -1,7 +1,7 @@
-"""The few file operations that durability rests on, in one place, so that tests can make them fail.
+"""The port for files: all that the data directory and the Raft log ask of a file system.
 
-Durable means: `sync` returned for the file's bytes, and `sync_folder` for its name. `OsFiles` is the real one;
-tests wrap it to tear writes, flip bits, fill the disk and fail syncs.
+Durable means: `sync` returned for the file's bytes, and `sync_folder` for its name. `OsFiles` is the real one.
+The simulator's (`sim/files.py`) loses in a crash what is not durable.
 """
 
 from __future__ import annotations
@@ -10,10 +10,14 @@ import contextlib
 import errno
 import fcntl
 import os
+import shutil
+import stat
 import threading
 from collections.abc import Callable
+from fnmatch import fnmatchcase
+from itertools import takewhile
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from shardforge.errors import StorageError
 from shardforge.ports import Blocking
@@ -22,6 +26,9 @@ T = TypeVar("T")
 
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """On macOS, fsync leaves the bytes in the drive's cache. This command of fcntl empties the cache too."""
+INODES_MIN: Final = 16
+"""A disk that can name fewer new files is full."""
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _ZEROS: Final = 1 << 20
 
 
@@ -31,52 +38,84 @@ class NoSpaceError(StorageError):
     default_sqlstate = "53100"
 
 
+class Status(NamedTuple):
+    """What the file system notes about a file or folder. `allocated` is the bytes that it takes of the disk."""
+
+    is_folder: bool
+    size: int
+    allocated: int
+    modified_ns: int
+
+
+class Measure(NamedTuple):
+    """A disk's space in bytes, as the system reports it. The reserve counts as used."""
+
+    free: int
+    total: int
+
+
 class Files(Protocol):
     """Operations on files by descriptor and path; each raises OSError."""
 
     def open(self, path: Path, *, create: bool = False) -> int:
         """A descriptor for reading and writing; with `create` the file must not exist."""
-        ...
 
     def write(self, descriptor: int, data: bytes, offset: int) -> None:
         """Write all of `data` at `offset`."""
-        ...
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
         """Allocate room and make the file that long, with zeros; syncs are cheaper within it."""
-        ...
 
     def truncate(self, descriptor: int, size: int) -> None:
         """Make the file that long."""
-        ...
 
     def sync(self, descriptor: int) -> None:
         """Return once the file's bytes and size are on disk."""
-        ...
 
     def close(self, descriptor: int) -> None:
         """Release a descriptor."""
-        ...
 
     def read(self, path: Path, offset: int = 0, size: int | None = None) -> bytes:
         """Up to `size` bytes (default all) from `offset`."""
-        ...
 
     def rename(self, source: Path, target: Path) -> None:
         """Give a file its final name, replacing what has it."""
-        ...
 
     def remove(self, path: Path) -> None:
         """Remove a file."""
-        ...
 
     def discard(self, path: Path) -> None:
         """Remove a large file. Its space may be free only a moment later."""
-        ...
 
     def sync_folder(self, path: Path) -> None:
         """Return once the names in the folder are on disk."""
-        ...
+
+    def make_folder(self, path: Path) -> None:
+        """Make a folder and those above it, as far as they are missing."""
+
+    def remove_folder(self, path: Path) -> None:
+        """Remove a folder with all that is in it."""
+
+    def link(self, source: Path, target: Path) -> None:
+        """Give a file a second name."""
+
+    def exists(self, path: Path) -> bool:
+        """Whether a file or folder has this name."""
+
+    def entries(self, folder: Path) -> list[Path]:
+        """The files and folders in a folder, by name."""
+
+    def status(self, path: Path) -> Status:
+        """Describe a file or folder."""
+
+    def identity(self, path: Path) -> str:
+        """A name that no other file has, not even a copy on another machine."""
+
+    def measure(self, path: Path) -> Measure:
+        """The space of the disk that a folder lies on."""
+
+    def lock(self, path: Path) -> int:
+        """A descriptor that holds a file's lock. The file names the process. Raises BlockingIOError if it is held."""
 
 
 class OsFiles:
@@ -144,6 +183,57 @@ class OsFiles:
         finally:
             os.close(descriptor)
 
+    def make_folder(self, path: Path) -> None:
+        """Make a folder and those above it, as far as they are missing."""
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    def remove_folder(self, path: Path) -> None:
+        """Remove a folder with all that is in it."""
+        shutil.rmtree(path)
+
+    def link(self, source: Path, target: Path) -> None:
+        """Give a file a second name."""
+        os.link(source, target)
+
+    def exists(self, path: Path) -> bool:
+        """Whether a file or folder has this name."""
+        return path.exists()
+
+    def entries(self, folder: Path) -> list[Path]:
+        """The files and folders in a folder, by name."""
+        return sorted(folder.iterdir())
+
+    def status(self, path: Path) -> Status:
+        """Describe a file or folder."""
+        found = path.stat()
+        return Status(stat.S_ISDIR(found.st_mode), found.st_size, found.st_blocks * 512, found.st_mtime_ns)
+
+    def identity(self, path: Path) -> str:
+        """A name that no other file has, not even a copy on another machine."""
+        found = path.stat()
+        return f"{BOOT_ID.read_text(encoding='ascii').strip()}/{found.st_dev}/{found.st_ino}"
+
+    def measure(self, path: Path) -> Measure:
+        """The space of the disk that a folder lies on."""
+        found = os.statvfs(path)
+        names_left = not found.f_files or found.f_favail >= INODES_MIN  # some file systems do not count inodes
+        return Measure(found.f_bavail * found.f_frsize if names_left else 0, found.f_blocks * found.f_frsize)
+
+    def lock(self, path: Path) -> int:
+        """A descriptor that holds a file's lock. The file names the process. Raises BlockingIOError if it is held."""
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.ftruncate(descriptor, 0)
+            os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+        except OSError:
+            os.close(descriptor)
+            raise
+        return descriptor
+
+
+OS_FILES: Final[Files] = OsFiles()
+
 
 def sync_whole(descriptor: int) -> None:
     """Return once a file or folder is on disk, with all that the file system notes about it."""
@@ -164,6 +254,22 @@ def sync_data(descriptor: int) -> None:
         os.fdatasync(descriptor)
     else:
         sync_whole(descriptor)
+
+
+def matching(files: Files, folder: Path, pattern: str) -> list[Path]:
+    """The entries of a folder whose names match a shell's pattern; none if the folder is missing."""
+    try:
+        return [path for path in files.entries(folder) if fnmatchcase(path.name, pattern)]
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def make_durable_folder(files: Files, path: Path) -> None:
+    """Make a folder and those above it, as far as they are missing, durably."""
+    missing = list(takewhile(lambda folder: not files.exists(folder), (path, *path.parents)))
+    files.make_folder(path)
+    for folder in missing:
+        files.sync_folder(folder.parent)
 
 
 def write_whole(files: Files, path: Path, data: bytes) -> None:

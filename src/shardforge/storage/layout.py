@@ -21,8 +21,6 @@ Invariant: at most one process uses a directory, and never one of a newer format
 
 from __future__ import annotations
 
-import os
-import shutil
 import tomllib
 import uuid
 from collections.abc import Mapping
@@ -36,8 +34,7 @@ from google_crc32c import value as crc32c
 from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
-from shardforge.storage.directory_lock import take_lock
-from shardforge.storage.files import Files, OsFiles, failure, write_whole
+from shardforge.storage.files import OS_FILES, Files, failure, make_durable_folder, matching, write_whole
 from shardforge.storage.flat_toml import Value, as_toml
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
@@ -48,6 +45,8 @@ FORMAT_VERSION: Final = int(NEWEST)
 _SHARD_FORMAT: Final = 3
 """A shard gets it when it is opened. In format 3, logs hold reclaims and rosters.
 From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began."""
+CLUSTER_FILE: Final = "cluster/cluster.toml"
+LOCK_FILE: Final = "cluster/lock"
 _OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
 _COPY: Final = ".copy"
@@ -118,18 +117,16 @@ class DataDirectory:
         self.repaired: list[str] = []
         """Damage that cost nothing, because the same was written in a second place: what it was, oldest first."""
         self._lock = lock
-        self._files = files
+        self.files = files
         self._writing = RLock()
         """Held while a file and its copy change."""
         self._known: dict[Path, bytes] = {}
         """The content of each file when it was last read or written, in case the file and its copy are damaged."""
 
     @classmethod
-    def known(cls, path: Path) -> NodeIdentity | None:
+    def known(cls, path: Path, files: Files = OS_FILES) -> NodeIdentity | None:
         """The identity of the directory's node; None when it has none yet."""
-        if not (path / "cluster" / "cluster.toml").exists():
-            return None
-        return cls(path, -1, OsFiles()).node
+        return cls(path, -1, files).node if files.exists(path / CLUSTER_FILE) else None
 
     @classmethod
     def open(
@@ -140,27 +137,36 @@ class DataDirectory:
         cluster_name: str,
         joined: str = "",
         key: tuple[str, bool] = ("", False),
-        files: Files | None = None,
+        founded: tuple[str, ClusterVersion] = ("", NEWEST),
+        files: Files = OS_FILES,
     ) -> DataDirectory:
         """Lock the directory and check that it is this node's; an empty or absent one becomes it.
 
-        `joined`: the id of the cluster that has given a new node its id; a new cluster gets one of its own.
+        `joined`: the id of the cluster that has given a new node its id.
+        `founded`: otherwise, the id and the version of the new cluster; without an id it gets a random one.
         `key`: the cluster key that a new node has been given.
 
         Raises: StorageError in one line: in use, of a newer format, of another node or cluster, or
         full of something else.
         """
-        files = files or OsFiles()
         try:
-            if not (path / "cluster" / "cluster.toml").exists():
-                _check_free(path)
+            if not files.exists(path / CLUSTER_FILE):
+                _check_free(files, path)
             for folder in (path, path / "cluster", path / "shards", path / "logs"):
-                _make_folder(files, folder)
-            directory = cls(path, take_lock(path), files)
+                make_durable_folder(files, folder)
+            directory = cls(path, _take_lock(files, path), files)
         except OSError as error:
             raise failure(error, f'use data directory "{path}"') from error
         try:
-            directory._settle(node_id, cluster_name, joined, key)
+            Disk(files, path).make_room()
+            directory._remove_leftovers()
+            if not files.exists(path / CLUSTER_FILE):
+                cluster_id, version = (joined, OLDEST) if joined else (founded[0] or str(uuid.uuid4()), founded[1])
+                directory.write_own_ids(node_id, cluster_id, VersionState.at(version), founder=not joined)
+                if key[0]:
+                    directory.write_key(*key)  # before cluster.toml: a member without its key could reach nobody
+                directory.write_identity(ClusterIdentity(cluster_id, cluster_name, (node_id,)))
+            directory._check_owner(node_id, cluster_name)
         except OSError as error:
             directory.close()
             raise failure(error, f'use data directory "{path}"') from error
@@ -170,31 +176,23 @@ class DataDirectory:
         return directory
 
     @classmethod
-    def take(cls, path: Path) -> DataDirectory:
+    def take(cls, path: Path, files: Files = OS_FILES) -> DataDirectory:
         """Lock a directory as it is, whoever's it is. Raises StorageError when it is in use, or none."""
-        if not (path / "cluster" / "cluster.toml").exists():
-            raise _refusal(path, "is not there" if not path.exists() else "is not one of a ShardForge node")
+        if not files.exists(path / CLUSTER_FILE):
+            raise _refusal(path, "is not there" if not files.exists(path) else "is not one of a ShardForge node")
         try:
-            directory = cls(path, take_lock(path), OsFiles())
+            directory = cls(path, _take_lock(files, path), files)
             directory._remove_leftovers()
         except OSError as error:
             raise failure(error, f'use data directory "{path}"') from error
         return directory
 
     def _remove_leftovers(self) -> None:
-        for folder in self.shards.iterdir():
+        for folder in self.files.entries(self.shards):
             if folder.name.endswith(_LEFTOVERS):
-                shutil.rmtree(folder)
+                self.files.remove_folder(folder)
 
-    def _settle(self, node_id: int, cluster_name: str, joined: str, key: tuple[str, bool]) -> None:
-        Disk(self.path).make_room()
-        self._remove_leftovers()
-        if not self._cluster_file.exists():
-            cluster_id = joined or str(uuid.uuid4())
-            self.write_own_ids(node_id, cluster_id, VersionState.at(OLDEST if joined else NEWEST), founder=not joined)
-            if key[0]:
-                self.write_key(*key)  # before cluster.toml: a member without its key could reach nobody
-            self.write_identity(ClusterIdentity(cluster_id, cluster_name, (node_id,)))
+    def _check_owner(self, node_id: int, cluster_name: str) -> None:
         identity = self.identity
         if identity.name != cluster_name:
             raise _refusal(self.path, f'belongs to cluster "{identity.name}", not "{cluster_name}"')
@@ -218,7 +216,7 @@ class DataDirectory:
 
     @property
     def _cluster_file(self) -> Path:
-        return self.path / "cluster" / "cluster.toml"
+        return self.path / CLUSTER_FILE
 
     @property
     def _node_file(self) -> Path:
@@ -257,13 +255,10 @@ class DataDirectory:
         return node["node_id"], node["cluster_id"]
 
     @classmethod
-    def key_in(cls, path: Path) -> tuple[str, bool]:
+    def key_in(cls, path: Path, files: Files = OS_FILES) -> tuple[str, bool]:
         """The cluster key in a directory, and whether it is required; "" where there is none. Raises StorageError."""
-        file = path / "cluster" / "key.toml"
-        if not file.exists() and not file.with_name(file.name + _COPY).exists():
-            return "", False
-        found = cls(path, -1, OsFiles())._read(file)
-        return found["secret"], bool(found["required"])
+        found = cls(path, -1, files)._read_optional(path / "cluster" / "key.toml")
+        return (found["secret"], bool(found["required"])) if found else ("", False)
 
     def write_key(self, secret: str, required: bool) -> None:
         """Replace key.toml."""
@@ -314,11 +309,11 @@ class DataDirectory:
         """Move everything but the logs into a folder that nothing reads; which folder. The directory is then new."""
         kept = self.path / "former" / uuid.uuid4().hex[:8]
         try:
-            _make_folder(self._files, kept)
-            entries = [entry for entry in self.path.iterdir() if entry.name not in ("logs", "former", "lost+found")]
+            make_durable_folder(self.files, kept)
+            entries = [one for one in self.files.entries(self.path) if one.name not in ("logs", "former", "lost+found")]
             for entry in sorted(entries, key=lambda entry: entry.name == "cluster"):  # a crash leaves the identity
-                self._files.rename(entry, kept / entry.name)
-            self._files.sync_folder(self.path)
+                self.files.rename(entry, kept / entry.name)
+            self.files.sync_folder(self.path)
         except OSError as error:
             raise failure(error, f'put data directory "{self.path}" aside') from error
         return kept
@@ -331,8 +326,7 @@ class DataDirectory:
 
     def read_claims(self) -> dict[str, Any]:
         """The content of claims.toml; empty where there is none. Raises DamageError."""
-        file = self.path / "cluster" / "claims.toml"
-        return self._read(file) if file.exists() or file.with_name(file.name + _COPY).exists() else {}
+        return self._read_optional(self.path / "cluster" / "claims.toml")
 
     def write_claims(self, values: Mapping[str, Value]) -> None:
         """Replace claims.toml."""
@@ -342,30 +336,24 @@ class DataDirectory:
 
     def shard_ids(self) -> list[int]:
         """The shards that are here, ascending."""
-        names = [folder.name for folder in self.shards.glob("shard_*")]
+        names = [folder.name for folder in matching(self.files, self.shards, "shard_*")]
         return sorted(int(name.removeprefix("shard_")) for name in names)
 
     def create_shard(self, metadata: ShardMetadata) -> ShardFolder:
         """Make an empty shard; after a crash it is there whole or not at all."""
         folder = self.shard(metadata.id)
-        assert not folder.path.exists(), "the shard is already here"
-        draft = ShardFolder(folder.path.with_name(folder.path.name + ".draft"))
-        if draft.path.exists():
-            shutil.rmtree(draft.path)
-        for path in (draft.path, draft.path / DATA, draft.wal):
-            path.mkdir(mode=0o700)
-        self._write_metadata(draft, replace(metadata, data=DATA))
-        self._files.rename(draft.path, folder.path)
-        self._files.sync_folder(self.shards)
+        assert not self.files.exists(folder.path), "the shard is already here"
+        self.files.make_folder(self.draft_shard(metadata)[1])
+        self.place_shard(metadata.id)
         return folder
 
     def draft_shard(self, metadata: ShardMetadata) -> tuple[ShardFolder, Path]:
         """Begin a shard whose engine's folder, the second result, somebody else makes; `place_shard` ends it."""
         draft = ShardFolder(self.shard(metadata.id).path.with_suffix(".draft"))
-        if draft.path.exists():
-            shutil.rmtree(draft.path)
+        if self.files.exists(draft.path):
+            self.files.remove_folder(draft.path)
         for path in (draft.path, draft.wal):
-            path.mkdir(mode=0o700)
+            self.files.make_folder(path)
         self._write_metadata(draft, replace(metadata, data=DATA))
         return draft, draft.path / DATA
 
@@ -373,29 +361,29 @@ class DataDirectory:
         """Give a drafted shard, durable by now, its name."""
         path = self.shard(shard_id).path
         draft = path.with_suffix(".draft")
-        self._files.sync_folder(draft)
-        self._files.rename(draft, path)
-        self._files.sync_folder(self.shards)
+        self.files.sync_folder(draft)
+        self.files.rename(draft, path)
+        self.files.sync_folder(self.shards)
 
     def remove_shard(self, shard_id: int) -> None:
         """Remove a shard whose engine and log are closed; after a crash it is here whole or gone."""
         path = self.shard(shard_id).path
         removed = path.with_name(path.name + ".removed")
-        self._files.rename(path, removed)
-        self._files.sync_folder(self.shards)
-        shutil.rmtree(removed)
+        self.files.rename(path, removed)
+        self.files.sync_folder(self.shards)
+        self.files.remove_folder(removed)
 
     def put_aside(self, shard_id: int, reason: str) -> Path:
         """Take a damaged shard, whose engine and log are closed, out of use; where it is kept for people."""
-        return put_aside(self._files, self.shard(shard_id).path, self.path / FOLDER, reason)
+        return put_aside(self.files, self.shard(shard_id).path, self.path / FOLDER, reason)
 
     def keep_damaged(self, shard_id: int, folder: Path, reason: str) -> None:
         """Keep the files of a shard's folder as they are for people; they may also go on being used."""
-        link_aside(folder, self.path / FOLDER, f"shard_{shard_id:03d}.{folder.name}", reason)
+        link_aside(self.files, folder, self.path / FOLDER, f"shard_{shard_id:03d}.{folder.name}", reason)
 
     def forget_damaged(self) -> None:
         """Delete what is kept of damaged shards."""
-        shrink(self.path / FOLDER, 0)
+        shrink(self.files, self.path / FOLDER, 0)
 
     def read_metadata(self, shard_id: int) -> ShardMetadata:
         """Read the shard's metadata.toml.
@@ -444,11 +432,11 @@ class DataDirectory:
         From here on versions that know only earlier formats refuse the shard.
         """
         path = self.shard(shard_id).path
-        if begun := interrupted(path):
+        if begun := interrupted(self.files, path):
             self.use_folder(path / begun, installing=True)
         metadata = self.read_metadata(shard_id)
         if metadata.data != DATA:
-            put_in_place(self._files, path / metadata.data)
+            put_in_place(self.files, path / metadata.data)
         if metadata.data != DATA or self._read(self.shard(shard_id).metadata)["format_version"] < _SHARD_FORMAT:
             self.use_folder(path / DATA, installing=metadata.installing)
         return path / DATA, metadata.installing
@@ -483,14 +471,18 @@ class DataDirectory:
             except DamageError:
                 return self._remembered(path, error)
             if self._lock >= 0:  # else another process may be writing here
-                self._keep(path, self._files.read(copy))
+                self._keep(path, self.files.read(copy))
                 self.repaired.append(f"{error.message}. Its copy has taken its place")
             return found
+
+    def _read_optional(self, path: Path) -> dict[str, Any]:
+        is_there = self.files.exists(path) or self.files.exists(path.with_name(path.name + _COPY))
+        return self._read(path) if is_there else {}
 
     def _remembered(self, path: Path, error: DamageError) -> dict[str, Any]:
         """Rewrite a file that is damaged like its copy, if this process has read it before. Raises `error`."""
         known = self._known.get(path)
-        if known is None or not path.parent.exists():
+        if known is None or not self.files.exists(path.parent):
             raise error from None
         self._keep(path, known)
         self._keep(path.with_name(path.name + _COPY), known)
@@ -501,19 +493,19 @@ class DataDirectory:
         copy = path.with_name(path.name + _COPY)
         with self._writing:
             if "checksum" not in self._read(path):  # as the first version wrote it
-                self._keep_both(path, self._files.read(path))
+                self._keep_both(path, self.files.read(path))
             try:
                 self._parsed(copy)
             except DamageError as error:
-                was_there = copy.exists()  # a crash may come between the two
-                self._keep(copy, self._files.read(path))
+                was_there = self.files.exists(copy)  # a crash may come between the two
+                self._keep(copy, self.files.read(path))
                 if was_there:
                     self.repaired.append(f"{error.message}. It was written anew")
-            return path.stat().st_size + copy.stat().st_size
+            return self.files.status(path).size + self.files.status(copy).size
 
     def _parsed(self, path: Path) -> dict[str, Any]:
         try:
-            data = self._files.read(path)
+            data = self.files.read(path)
             found = tomllib.loads(data.decode())
         except FileNotFoundError as error:
             raise DamageError(f'"{path}" is missing') from error
@@ -546,7 +538,7 @@ class DataDirectory:
         if path.suffix == _COPY:
             return False
         try:
-            return self._files.read(path.with_name(path.name + _COPY)) == data
+            return self.files.read(path.with_name(path.name + _COPY)) == data
         except OSError as error:
             return isinstance(error, FileNotFoundError)
 
@@ -562,14 +554,14 @@ class DataDirectory:
 
     def _keep(self, path: Path, data: bytes) -> None:
         try:
-            write_whole(self._files, path, data)
+            write_whole(self.files, path, data)
         except OSError as error:
             raise failure(error, f'write "{path}"') from error
 
     def close(self) -> None:
         """Let another process use the directory."""
         if self._lock >= 0:
-            os.close(self._lock)
+            self.files.close(self._lock)
             self._lock = -1
 
 
@@ -577,21 +569,20 @@ def _refusal(path: Path, what: str) -> StorageError:
     return StorageError(f'data directory "{path}" {what}', "F0000")
 
 
-def _check_free(path: Path) -> None:
+def _check_free(files: Files, path: Path) -> None:
     """A directory without identity may hold only what a first start left behind."""
-    if not path.exists():
-        return
-    if not path.is_dir():
+    if files.exists(path) and not files.status(path).is_folder:
         raise _refusal(path, "is not a directory")
-    if {entry.name for entry in path.iterdir()} - _OURS:
+    if {entry.name for entry in matching(files, path, "*")} - _OURS:
         raise _refusal(path, "is not empty, and not a ShardForge data directory")
-    shards = path / "shards"
-    if shards.exists() and any(shards.glob("shard_*[0-9]")):
-        raise StorageError(f'data directory "{path}" has shards, but "cluster/cluster.toml" is missing', "XX001")
+    if matching(files, path / "shards", "shard_*[0-9]"):
+        raise StorageError(f'data directory "{path}" has shards, but "{CLUSTER_FILE}" is missing', "XX001")
 
 
-def _make_folder(files: Files, path: Path) -> None:
-    if path.exists():
-        return
-    path.mkdir(mode=0o700, parents=True)
-    files.sync_folder(path.parent)
+def _take_lock(files: Files, path: Path) -> int:
+    try:
+        return files.lock(path / LOCK_FILE)
+    except BlockingIOError as error:
+        holder = files.read(path / LOCK_FILE, 0, 20).decode(errors="replace").strip() or "unknown"
+        message = f'data directory "{path}" is in use by another server (process {holder})'
+        raise StorageError(message, "55006") from error

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from shardforge.storage.damage import DamageError
-from shardforge.storage.files import OsFiles
-from shardforge.storage.layout import ClusterIdentity, DataDirectory
+from shardforge.storage.files import OS_FILES, Files
+from shardforge.storage.layout import CLUSTER_FILE, ClusterIdentity, DataDirectory
 from shardforge.versions import NEWEST, OLDEST, VersionState
 
 T = TypeVar("T")
@@ -25,14 +25,14 @@ _OF_SEVERAL: Final = (
 )
 
 
-def make_identity_anew(path: Path, cluster_name: str, node_id: int) -> str:
+def make_identity_anew(path: Path, cluster_name: str, node_id: int, files: Files = OS_FILES) -> str:
     """Do so if one of the two is damaged; what was, "" for nothing. `node_id` as configured, or 0. Blocks.
 
     Raises: DamageError when it cannot be told what was in it, StorageError when another process has the directory.
     """
-    if not (path / "cluster" / "cluster.toml").exists():
+    if not files.exists(path / CLUSTER_FILE):
         return ""  # a first start, or a directory that has lost its identity: `DataDirectory.open` tells them apart
-    looking = DataDirectory(path, -1, OsFiles())
+    looking = DataDirectory(path, -1, files)
     cluster, cluster_damage = _read(lambda: looking.identity)
     own, own_damage = _read(lambda: looking.own_ids)
     damage = cluster_damage or own_damage
@@ -41,7 +41,7 @@ def make_identity_anew(path: Path, cluster_name: str, node_id: int) -> str:
     replicas = _replicas(looking)
     if len(replicas) > 1:
         raise DamageError(damage.message, detail="Its copy is damaged too.", hint=_OF_SEVERAL)
-    directory = DataDirectory.take(path)
+    directory = DataDirectory.take(path, files)
     try:
         if own is not None:
             directory.write_identity(ClusterIdentity(own[1], cluster_name, (own[0],)))

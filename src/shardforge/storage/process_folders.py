@@ -14,18 +14,18 @@ from pathlib import Path
 from typing import Final
 
 from shardforge.errors import StorageError
-from shardforge.storage.files import OsFiles, failure
-from shardforge.storage.layout import DataDirectory
+from shardforge.storage.files import OS_FILES, Files, failure, matching
+from shardforge.storage.layout import CLUSTER_FILE, DataDirectory
 
 _NAME: Final = re.compile(r"process_([2-9]|[1-9][0-9]+)")
 _DISPOSABLE: Final = re.compile(r"cluster|shards|reserve|bulk|columns|vectors|spill|process_[0-9]+")
 """What a node makes in its directory. Anything else may be the operator's, such as a key or a dictionary."""
 
 
-def number_of(folder: Path) -> int:
+def number_of(folder: Path, files: Files = OS_FILES) -> int:
     """The number of the process that a data directory belongs to."""
     found = _NAME.fullmatch(folder.name)
-    return int(found[1]) if found and (folder.parent / "cluster" / "cluster.toml").exists() else 1
+    return int(found[1]) if found and files.exists(folder.parent / CLUSTER_FILE) else 1
 
 
 def machine_directory(folder: Path) -> Path:
@@ -33,22 +33,22 @@ def machine_directory(folder: Path) -> Path:
     return folder if number_of(folder) == 1 else folder.parent
 
 
-def further_folders(path: Path) -> dict[int, Path]:
+def further_folders(path: Path, files: Files = OS_FILES) -> dict[int, Path]:
     """The folders of those further processes that have joined a cluster, by their numbers. Raises StorageError."""
     try:
-        found = {number_of(folder): folder for folder in path.glob("process_*")}
+        found = {number_of(folder, files): folder for folder in matching(files, path, "process_*")}
         return {
             number: folder
             for number, folder in sorted(found.items())
-            if number > 1 and (holds_replicas(folder) or (folder / "cluster" / "cluster.toml").exists())
+            if number > 1 and (holds_replicas(folder, files) or files.exists(folder / CLUSTER_FILE))
         }
     except OSError as error:
         raise failure(error, f'use data directory "{path}"') from error
 
 
-def holds_replicas(folder: Path) -> bool:
+def holds_replicas(folder: Path, files: Files = OS_FILES) -> bool:
     """Whether a data directory has the folder of any shard."""
-    return any((folder / "shards").glob("shard_*[0-9]"))
+    return any(matching(files, folder / "shards", "shard_*[0-9]"))
 
 
 def is_foreign(folder: Path) -> bool:
@@ -60,9 +60,9 @@ def is_foreign(folder: Path) -> bool:
     return own is not None and first is not None and own.cluster_id != first.cluster_id
 
 
-def require_whole(path: Path) -> None:
+def require_whole(path: Path, files: Files = OS_FILES) -> None:
     """Raise StorageError 55000 if a single node would see only a part of this data directory."""
-    if names := [folder.name for folder in further_folders(path).values() if holds_replicas(folder)]:
+    if names := [folder.name for folder in further_folders(path, files).values() if holds_replicas(folder, files)]:
         raise StorageError(
             f'data directory "{path}" is shared by several processes: there are shards in {", ".join(names)}',
             "55000",
@@ -106,6 +106,5 @@ def remove(folder: Path) -> None:
 
 
 def _rename(folder: Path, name: Path) -> None:
-    files = OsFiles()
-    files.rename(folder, name)
-    files.sync_folder(folder.parent)
+    OS_FILES.rename(folder, name)
+    OS_FILES.sync_folder(folder.parent)

@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import os
+from collections.abc import Iterator
 from pathlib import Path
 from threading import Lock
 from typing import Final, NamedTuple
 
-from shardforge.storage.files import OsFiles
+from shardforge import limits
+from shardforge.storage.files import Files
 
 RESERVE_BYTES_MAX: Final = 64 << 20
 RESERVE_SHARE: Final = 20
@@ -31,11 +32,10 @@ FILE_SHARE: Final = 64
 COMPACTED_FILES: Final = 6
 """A compaction rewrites about this many files, and frees them only at its end."""
 SEGMENT_BYTES_MIN: Final = 4 << 20
+SEGMENT_BYTES_MAX: Final = limits.declare(__name__, "SEGMENT_BYTES_MAX", FILE_BYTES_MAX, small=4096)
 LOGS_BYTES_MIN: Final = 32 << 20
 LOGS_FILES_MAX: Final = 8
 LOGS_TIMES_DATA: Final = 4
-INODES_MIN: Final = 16
-"""A disk that can name fewer new files is full."""
 NAME: Final = "reserve"
 
 
@@ -86,29 +86,16 @@ def logs_size(data: int, total: int) -> int:
     return min(LOGS_FILES_MAX * file_size(total), max(LOGS_BYTES_MIN, LOGS_TIMES_DATA * data))
 
 
-def segment_size(path: Path) -> int:
-    """The size of a log's files on the disk of a folder."""
-    return max(SEGMENT_BYTES_MIN, file_size(measure(path).total))
-
-
-class Measure(NamedTuple):
-    """A disk's space in bytes, as the system reports it. The reserve counts as used."""
-
-    free: int
-    total: int
-
-
-def measure(path: Path) -> Measure:
-    """Ask the system about the disk of a folder. Raises OSError."""
-    found = os.statvfs(path)
-    names_left = not found.f_files or found.f_favail >= INODES_MIN  # some file systems do not count inodes
-    return Measure(found.f_bavail * found.f_frsize if names_left else 0, found.f_blocks * found.f_frsize)
+def segment_size(total: int) -> int:
+    """The size of a log's files on a disk of that size."""
+    return min(SEGMENT_BYTES_MAX, max(SEGMENT_BYTES_MIN, file_size(total)))
 
 
 class Disk:
     """The disk under a data directory. Every method blocks for a moment."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, files: Files, directory: Path) -> None:
+        self._files = files
         self._path = directory / NAME
         self._pressure = Pressure.OK
         self._changing = Lock()
@@ -119,7 +106,7 @@ class Disk:
         `at_least`: what is known otherwise. The disk's counters do not show a quota.
         """
         with self._changing:
-            free, total = measure(self._path.parent)
+            free, total = self._files.measure(self._path.parent)
             held, size = self._held(), reserve_size(total)
             self._pressure = max(at_least, pressure_of(free + held, total, unwritten, self._pressure))
             if free < size // 2:
@@ -130,22 +117,27 @@ class Disk:
 
     def _held(self) -> int:
         try:
-            return self._path.stat().st_blocks * 512
+            return self._files.status(self._path).allocated
         except FileNotFoundError:
             return 0
 
+    @contextlib.contextmanager
+    def _opened(self) -> Iterator[int]:
+        descriptor = self._files.open(self._path, create=not self._files.exists(self._path))
+        try:
+            yield descriptor
+        finally:
+            self._files.close(descriptor)
+
     def _hold(self, size: int) -> None:
-        with contextlib.suppress(OSError):  # the next look tries again
-            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            try:
-                OsFiles().reserve(descriptor, 0, size)
-            finally:
-                os.close(descriptor)
+        with contextlib.suppress(OSError), self._opened() as descriptor:  # the next look tries again
+            self._files.reserve(descriptor, 0, size)
 
     def _keep(self, size: int) -> None:
         """Give back what the reserve holds beyond `size` bytes."""
         if self._held() > size:
-            os.truncate(self._path, size)
+            with self._opened() as descriptor:
+                self._files.truncate(descriptor, size)
 
     def release(self, size: int) -> None:
         """Give back `size` bytes of the reserve, as far as it has them."""
@@ -154,6 +146,6 @@ class Disk:
 
     def make_room(self) -> None:
         """Give the reserve back if there is no other room. A start calls this, as it has to write."""
-        free, total = measure(self._path.parent)
-        if free < reserve_size(total) // 2:
-            self._path.unlink(missing_ok=True)
+        free, total = self._files.measure(self._path.parent)
+        if free < reserve_size(total) // 2 and self._files.exists(self._path):
+            self._files.remove(self._path)

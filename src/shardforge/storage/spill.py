@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import on_thread
-from shardforge.storage.files import OsFiles, failure
+from shardforge.storage.files import OS_FILES, failure
 
 WRITE_BYTES: Final = 512 * 1024
 """Smaller pieces are written together: each write goes to a thread, as a full or slow disk may hold it up."""
@@ -114,7 +114,7 @@ class _Handle:
 
 
 def _write(handle: _Handle, data: bytes, offset: int) -> None:
-    OsFiles().write(handle.number, data, offset)
+    OS_FILES.write(handle.number, data, offset)
 
 
 def _read(handle: _Handle, pieces: Sequence[Piece]) -> list[bytes]:

@@ -24,6 +24,7 @@ from shardforge.shard.sharing.machine import Machine
 from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.shard.state.descriptor import initial_shards
 from shardforge.storage.engine import Compression
+from shardforge.storage.engines import Engines, RocksEngines
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.open_files import budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -63,11 +64,10 @@ def engine_memory(config: Config) -> SharedMemory:
     return SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size, data_files)
 
 
-def files_on_disk(directory: DataDirectory, config: Config, shared: SharedMemory | None = None) -> FilesOf:
-    """Opens shards in their folders, sharing cache and memtable memory."""
-    memory = shared or engine_memory(config)
+def rocksdb_engines(config: Config, memory: SharedMemory | None = None) -> RocksEngines:
+    """Opens RocksDB as it is configured. All instances share cache and memtable memory."""
     compression = cast("Compression", config.storage.compression)  # the configuration checks the choice
-    return lambda descriptor: DiskFiles(directory, descriptor.id, memory, compression)
+    return RocksEngines(memory or engine_memory(config), compression)
 
 
 def mirroring_on_disk(directory: DataDirectory, config: Config, memory: SharedMemory, machine: Machine) -> Mirroring:
@@ -97,6 +97,7 @@ def open_host(
     on_failure: Callable[[Replica, Exception], None] = report_failure,
     memory: SharedMemory | None = None,
     jobs: Runner | None = None,
+    engines: Engines | None = None,
 ) -> Host:
     """The replicas of a node's directory, or of memory, where `in_memory` may keep them, and `forked` those of splits.
 
@@ -112,9 +113,10 @@ def open_host(
         files_of: FilesOf = in_memory or (lambda _: MemoryFiles(shelf=shelf))
         shards += [made for made, _ in shelf.values()]
     else:
-        make_metadata_anew(directory, node)
+        engines = engines or rocksdb_engines(config, memory)
+        make_metadata_anew(directory, engines, node)
         shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
-        files_of = files_on_disk(directory, config, memory)
+        files_of = _in_folders(directory, engines)
     options = replica_options(config)
     host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure, jobs)
     host.lost.update(lost)
@@ -123,3 +125,7 @@ def open_host(
         host.file_budget = budget_of_process(config.sql.max_connections)
     host.open(shards)
     return host
+
+
+def _in_folders(directory: DataDirectory, engines: Engines) -> FilesOf:
+    return lambda descriptor: DiskFiles(directory, descriptor.id, engines)

@@ -24,28 +24,27 @@ from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards, tiles
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
+from shardforge.storage.engines import Engines
+from shardforge.storage.files import matching
 from shardforge.storage.layout import DataDirectory, ShardMetadata
-from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.engine_folders import DATA
-from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.shards.shardmap import ShardRow, descriptor_of, load_rows
 
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))
 """A shard of which nothing is known."""
-_MEMORY: Final = 4 << 20
 
 T = TypeVar("T")
 
 
-def make_metadata_anew(directory: DataDirectory, node: NodeId) -> None:
+def make_metadata_anew(directory: DataDirectory, engines: Engines, node: NodeId) -> None:
     """Do so for each shard that needs it. Blocks. Raises DamageError when one cannot be told."""
     if directory.identity.members != (node,):
         return
     known, lost = joined_shards(directory)
     if not lost:
         return
-    folders = {shard: _folder_that_counts(directory.shard(shard).path) for shard in lost}
-    found = _shards(directory, known, folders, node)
+    folders = {shard: _folder_that_counts(directory, engines, directory.shard(shard).path) for shard in lost}
+    found = _shards(directory, engines, known, folders, node)
     for number, damage in lost.items():
         shard = found.get(number)
         if shard is None:
@@ -60,17 +59,21 @@ def make_metadata_anew(directory: DataDirectory, node: NodeId) -> None:
 
 
 def _shards(
-    directory: DataDirectory, known: Sequence[ShardDescriptor], folders: Mapping[ShardId, Path], node: NodeId
+    directory: DataDirectory,
+    engines: Engines,
+    known: Sequence[ShardDescriptor],
+    folders: Mapping[ShardId, Path],
+    node: NodeId,
 ) -> dict[ShardId, ShardDescriptor]:
     """The shards whose engines are in `folders`, as far as it can be told what they are."""
     meta = folders.get(META_SHARD) or directory.shard(META_SHARD).path / directory.read_metadata(META_SHARD).data
     rows: Mapping[ShardId, ShardRow] = {}
     with suppress(DamageError):
-        rows = _read(meta, load_rows) or {}
+        rows = _read(directory, engines, meta, load_rows) or {}
     found: dict[ShardId, ShardDescriptor] = {}
     for number, folder in folders.items():
         made = descriptor_of(rows[number]) if number in rows else NOWHERE
-        shard = _read(folder, partial(described, made=made)) or made
+        shard = _read(directory, engines, folder, partial(described, made=made)) or made
         if shard is not NOWHERE:
             found[number] = replace(shard, id=number)
     unknown = folders.keys() - found.keys()
@@ -81,25 +84,26 @@ def _shards(
     return found
 
 
-def _folder_that_counts(shard: Path) -> Path:
+def _folder_that_counts(directory: DataDirectory, engines: Engines, shard: Path) -> Path:
     """The engine's folder that has come furthest: a crash may have left others beside it."""
-    folders = [path for path in shard.glob(f"{DATA}*") if path.is_dir()] or [shard / DATA]
-    return max(folders, key=lambda path: (_applied(path), path.stat().st_mtime_ns))
+    files = directory.files
+    folders = [path for path in matching(files, shard, f"{DATA}*") if files.status(path).is_folder] or [shard / DATA]
+    return max(folders, key=lambda path: (_applied(directory, engines, path), files.status(path).modified_ns))
 
 
-def _applied(folder: Path) -> int:
+def _applied(directory: DataDirectory, engines: Engines, folder: Path) -> int:
     try:
-        return _read(folder, lambda engine: applied_of(engine).index) or 0
+        return _read(directory, engines, folder, lambda engine: applied_of(engine).index) or 0
     except DamageError:
         return 0
 
 
-def _read(folder: Path, read: Callable[[Engine], T]) -> T | None:
+def _read(directory: DataDirectory, engines: Engines, folder: Path, read: Callable[[Engine], T]) -> T | None:
     """Read from the engine in a folder; None: it cannot be opened."""
-    if not folder.exists():
+    if not directory.files.exists(folder):
         return None
     try:
-        engine = RocksEngine(folder, SharedMemory(_MEMORY, _MEMORY), damaged=True)
+        engine = engines.open(folder, damaged=True)
     except StorageError:
         return None
     with closing(engine):

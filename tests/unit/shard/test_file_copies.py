@@ -21,12 +21,11 @@ from shardforge.shard.snapshot.transfer import FILE_PIECE, LIST_FILES, METHOD, P
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import Export
-from shardforge.storage.rocksdb import shipping
+from shardforge.storage.files import Measure, OsFiles
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.engine_folders import new_folder, remove
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksExport, RocksImport
-from shardforge.storage.space import Measure
 from shardforge.storage.sst.writer import TableWriter
 from tests.inline import Inline
 
@@ -139,7 +138,7 @@ async def test_a_damaged_file_is_not_taken(pair: Pair, name: str, at: float) -> 
 
 
 async def test_files_that_would_fill_the_disk_are_not_pulled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shipping, "measure", lambda _: Measure(100_000, 1 << 30))
+    monkeypatch.setattr(OsFiles, "measure", lambda *_: Measure(100_000, 1 << 30))
     with pytest.raises(DatabaseError) as raised:
         await pair.copy()
     assert raised.value.sqlstate == "53100"

@@ -16,6 +16,7 @@ from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.storage import layout, mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineClosedError, Write
+from shardforge.storage.engines import RocksEngines
 from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.rocksdb.checks import FileChecks
@@ -36,7 +37,7 @@ def opened(path: Path) -> tuple[DataDirectory, DiskFiles]:
     directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
     if not directory.shard_ids():
         add_shards(directory, [SHARD])
-    return directory, DiskFiles(directory, 1, SharedMemory(1 << 20, 1 << 20), "none")
+    return directory, DiskFiles(directory, 1, RocksEngines(SharedMemory(1 << 20, 1 << 20), "none"))
 
 
 def put(engine: Engine, pairs: list[Write], index: int) -> None:
@@ -149,7 +150,7 @@ def test_a_shard_comes_back_while_it_is_still_being_read(tmp_path: Path) -> None
     old.close()
     directory.remove_shard(1)
     add_shards(directory, [SHARD])
-    files = DiskFiles(directory, 1, SharedMemory(1 << 20, 1 << 20), "none")
+    files = DiskFiles(directory, 1, RocksEngines(SharedMemory(1 << 20, 1 << 20), "none"))
     engine, log = files.open()
     put(engine, NEW, 1)
     engine.flush()

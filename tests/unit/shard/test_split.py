@@ -24,6 +24,7 @@ from shardforge.shard.state.command import BeginMerge, Commit, Outcome, Split, a
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.storage import mvcc
+from shardforge.storage.engines import RocksEngines
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -128,7 +129,7 @@ def _disk(path: Path) -> tuple[DataDirectory, DiskFiles]:
     directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
     if not directory.shard_ids():
         add_shards(directory, [PARENT])
-    return directory, DiskFiles(directory, 1, SharedMemory(1 << 20, 1 << 20), "none")
+    return directory, DiskFiles(directory, 1, RocksEngines(SharedMemory(1 << 20, 1 << 20), "none"))
 
 
 def test_a_child_on_disk_holds_its_keys_and_begins_its_own_log(tmp_path: Path) -> None:

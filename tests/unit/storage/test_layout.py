@@ -10,6 +10,7 @@ from google_crc32c import value as crc32c
 
 from shardforge.errors import StorageError
 from shardforge.storage.aside import shrink
+from shardforge.storage.files import OS_FILES
 from shardforge.storage.layout import FORMAT_VERSION, ClusterIdentity, DataDirectory, ShardMetadata
 from tests.paths import ROOT
 
@@ -205,10 +206,10 @@ def test_damaged_shards_are_kept_up_to_a_bound(tmp_path: Path) -> None:
     assert directory.shard_ids() == []
     damaged = tmp_path / "damaged"
     assert len(list(damaged.iterdir())) == 2
-    shrink(damaged, 4000)
+    shrink(OS_FILES, damaged, 4000)
     assert [path.name for path in damaged.iterdir()] == [kept.name], "the oldest went first"
     assert [path.name for path in kept.rglob("*.sst")] == ["000001.sst"], "what is damaged goes last"
-    shrink(damaged, 0)
+    shrink(OS_FILES, damaged, 0)
     assert list(damaged.iterdir()) == []
     directory.close()
 

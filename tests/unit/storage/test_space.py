@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from shardforge.storage.files import OS_FILES
 from shardforge.storage.space import NAME, Disk, Pressure, full_mark, pressure_of, reserve_size
 
 GB = 1 << 30
@@ -41,7 +42,7 @@ def test_the_reserve_is_held_given_back_when_nothing_else_is_left_and_made_anew(
         return SimpleNamespace(f_blocks=total, f_frsize=1, f_bavail=free, f_files=0)
 
     monkeypatch.setattr(os, "statvfs", statvfs)
-    disk = Disk(tmp_path)
+    disk = Disk(OS_FILES, tmp_path)
     assert disk.look().pressure is Pressure.OK
     assert held() == size
     taken = total - size

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-from pathlib import Path
-from typing import Final
 
 from shardforge.cluster.claims import Record
 from shardforge.errors import StorageError
@@ -12,9 +10,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.shard.host.floors import Floor
 from shardforge.storage.damage import DamageError
 from shardforge.storage.flat_toml import Value
-from shardforge.storage.layout import DataDirectory
-
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+from shardforge.storage.layout import LOCK_FILE, DataDirectory
 
 log = logging.getLogger("shardforge.node")
 
@@ -82,7 +78,6 @@ def name_of_files(directory: DataDirectory | None) -> str:
     if directory is None:
         return ""
     try:
-        lock = (directory.path / "cluster" / "lock").stat()
-        return f"{BOOT_ID.read_text(encoding='ascii').strip()}/{lock.st_dev}/{lock.st_ino}"
+        return directory.files.identity(directory.path / LOCK_FILE)
     except OSError:
         return ""

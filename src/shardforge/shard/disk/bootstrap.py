@@ -42,7 +42,7 @@ def add_shards(directory: DataDirectory, shards: Sequence[ShardDescriptor]) -> N
     """Make the empty folders of replicas that their groups will fill. This blocks."""
     for descriptor in shards:
         assert not descriptor.voters, "a newcomer learns its group from it"
-        if directory.shard(descriptor.id).path.exists():
+        if directory.files.exists(directory.shard(descriptor.id).path):
             directory.remove_shard(descriptor.id)  # an attempt ended after this step: the disk had failed
         directory.create_shard(metadata_of(descriptor))
 
@@ -73,7 +73,7 @@ def open_shards(
 
 def _create(directory: DataDirectory, leftovers: Sequence[int], shards: Sequence[ShardDescriptor]) -> None:
     for shard in leftovers:
-        if any(directory.shard(shard).wal.iterdir()):
+        if directory.files.entries(directory.shard(shard).wal):
             raise StorageError(
                 f'the meta shard is missing from "{directory.shards}", but shard {shard} was in use',
                 "XX001",

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeAlias
 
@@ -29,15 +30,13 @@ from shardforge.shard.state.command import KeyValue, applied_of
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Compression, Engine, EngineError
+from shardforge.storage.engine import Engine, EngineError
+from shardforge.storage.engines import Engines
 from shardforge.storage.file_sets import MEMORY, Export, Import, MemoryExport, MemoryImport
-from shardforge.storage.files import OsFiles, write_whole
+from shardforge.storage.files import write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.rocksdb.engine import RocksEngine
-from shardforge.storage.rocksdb.engine_folders import DATA, new_folder, remove, remove_others
-from shardforge.storage.rocksdb.memory import SharedMemory
-from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksExport, RocksImport
+from shardforge.storage.rocksdb.engine_folders import DATA, remove_others
 from shardforge.storage.space import segment_size
 from shardforge.storage.wal.log import RaftLog
 
@@ -207,15 +206,13 @@ Shelf: TypeAlias = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
 class DiskFiles(ShardFiles):
     """A replica in its folder of the data directory."""
 
-    kind = ROCKSDB
-
-    def __init__(self, directory: DataDirectory, shard: int, memory: SharedMemory, compression: Compression) -> None:
+    def __init__(self, directory: DataDirectory, shard: int, engines: Engines) -> None:
+        self.kind = engines.kind
         self._directory = directory
         self._shard = shard
         self._folder = directory.shard(shard)
-        self._memory = memory
-        self._compression = compression
-        self._files = OsFiles()
+        self._engines = engines
+        self._files = directory.files
         self._note = self._folder.path / KEPT
         self._chosen: Engine | None = None
         """The staged engine that metadata.toml has named last. Its folder must not be removed."""
@@ -223,14 +220,16 @@ class DiskFiles(ShardFiles):
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
         path, installing = self._directory.engine_folder(self._shard)
-        log = RaftLog.open(self._folder.wal, segment_size=segment_size(self._folder.wal))
+        log = RaftLog.open(
+            self._folder.wal, self._files, segment_size=segment_size(self._files.measure(self._folder.wal).total)
+        )
         if log.repaired:
             self._directory.repaired.append(log.repaired)
         try:
             engine = self._engine(path)
             if installing:
                 self._finish_install(log, engine)
-            remove_others(self._folder.path)
+            remove_others(self._files, self._folder.path)
         except BaseException:
             log.close()
             raise
@@ -238,33 +237,32 @@ class DiskFiles(ShardFiles):
 
     def renew(self, engine: Engine) -> Engine:
         """Open another engine in the same folder. The first one is only read from now on."""
-        assert isinstance(engine, RocksEngine)
-        engine.retire()
+        self._engines.retire(engine)
         damaged = engine.damage is not None or self.kept is not None
-        renewed = RocksEngine(engine.path, self._memory, self._compression, damaged=damaged, roomy=not damaged)
+        renewed = self._engines.open(self._engines.folder_of(engine), damaged=damaged, roomy=not damaged)
         renewed.damage = engine.damage
         return renewed
 
     def stage(self) -> Engine:
         """An empty engine in a folder of its own."""
-        return self._engine(new_folder(self._folder.path))
+        return self._engine(self._engines.new_folder(self._folder.path))
 
     def export(self, engine: Engine) -> Export:
         """A checkpoint in a folder of its own, which the next start removes if it is still there."""
-        return RocksExport(engine, new_folder(self._folder.path))
+        return self._engines.export(engine, self._engines.new_folder(self._folder.path))
 
     def receive(self) -> Import:
         """A folder of its own for the files."""
-        return RocksImport(new_folder(self._folder.path), self._engine)
+        return self._engines.receive(self._engines.new_folder(self._folder.path))
 
     def drop(self, staged: Engine) -> None:
         """Remove a staged engine and its folder."""
-        assert isinstance(staged, RocksEngine)
         if staged.damage is not None:
             self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
         staged.close()
         if staged is not self._chosen:
-            remove(staged.path)
+            with suppress(OSError):  # what stays is removed at the next start
+                self._files.remove_folder(self._engines.folder_of(staged))
 
     def replace(self, staged: Engine, damaged: Engine) -> None:
         """Make the staged engine's folder `data`."""
@@ -286,21 +284,19 @@ class DiskFiles(ShardFiles):
 
         Damaged files are kept for the operator, up to a limit.
         """
-        assert isinstance(staged, RocksEngine)
-        assert isinstance(old, RocksEngine)
         if staged is not self._chosen:
             staged.flush()
             if old.damage is not None:
-                self._directory.keep_damaged(self._shard, old.path, str(old.damage))
-            self._directory.use_folder(staged.path, installing=installing)
+                self._directory.keep_damaged(self._shard, self._engines.folder_of(old), str(old.damage))
+            self._directory.use_folder(self._engines.folder_of(staged), installing=installing)
             self._chosen = staged
-        old.retire()
+        self._engines.retire(old)
         try:
             self._move_in(staged)
         except DamageError as error:  # the old files are gone, so the replica cannot go on with them
             raise EngineError(f"could not open the new data of shard {self._shard}: {error.message}") from error
 
-    def _move_in(self, engine: RocksEngine) -> None:
+    def _move_in(self, engine: Engine) -> None:
         """Let the engine whose folder metadata.toml names go on in `data`. Nobody reads it yet."""
         engine.close()
         path, _ = self._directory.engine_folder(self._shard)
@@ -315,13 +311,12 @@ class DiskFiles(ShardFiles):
         if self._directory.identity.members != (node,):
             return self.open()
         path, _ = self._directory.engine_folder(self._shard)
-        remains = open_salvaged(self._directory, path, shard, node, self._engine, wall_us)
+        remains = open_salvaged(self._directory, path, shard, node, self._engines, wall_us, self.kept is not None)
         _, _, damage, commits, writes = remains
         if damage or (commits and shard.id != META_SHARD):
             self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
         engine = remains.engine
-        assert isinstance(engine, RocksEngine)
-        if engine.path.name != DATA:  # it was rebuilt
+        if self._engines.folder_of(engine).name != DATA:  # it was rebuilt
             self._move_in(engine)
         return engine, remains.log
 
@@ -334,7 +329,7 @@ class DiskFiles(ShardFiles):
     def kept(self) -> ReadOnly | None:
         """Why the shard is read-only, or None if it is not."""
         try:
-            return msgspec.json.decode(self._note.read_bytes() or b"{}", type=ReadOnly)
+            return msgspec.json.decode(self._files.read(self._note) or b"{}", type=ReadOnly)
         except FileNotFoundError:
             return None
         except msgspec.MsgspecError:
@@ -366,9 +361,9 @@ class DiskFiles(ShardFiles):
         """Check the catalog's copy, and remove it if it is damaged. The next flush writes a new one."""
         path = self._folder.path / COPY_NAME
         try:
-            return (path.stat().st_size if index_of(self._files, self._folder.path) else 0), False
+            return (self._files.status(path).size if index_of(self._files, self._folder.path) else 0), False
         except DamageError as error:
-            path.unlink()
+            self._files.remove(path)
             self._directory.repaired.append(f"{error.message}. Another one will be written")
         return 0, False
 
@@ -382,11 +377,11 @@ class DiskFiles(ShardFiles):
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
         """Make the child's folder beside the parent's, from a checkpoint."""
         child = division.child
-        if self._directory.shard(child.id).path.exists():
+        if self._files.exists(self._directory.shard(child.id).path):
             return None
         draft, data = self._directory.draft_shard(metadata_of(child))
-        engine.checkpoint(data)
-        log = RaftLog.open(draft.wal)
+        self._engines.checkpoint(engine, data)
+        log = RaftLog.open(draft.wal, self._files)
         forked = self._engine(data, damaged=True)  # so it begins no compaction, for which `close` would wait
         try:
             begin(division, forked, log)
@@ -396,15 +391,15 @@ class DiskFiles(ShardFiles):
             forked.close()
             log.close()
         self._directory.place_shard(child.id)
-        return DiskFiles(self._directory, child.id, self._memory, self._compression)
+        return DiskFiles(self._directory, child.id, self._engines)
 
     def _finish_install(self, log: ShardLog, engine: Engine) -> None:
         """Let the log begin behind the engine of a snapshot."""
         _restart_log(log, engine)
         self._directory.use_folder(self._folder.path / DATA)
 
-    def _engine(self, path: Path, damaged: bool = False) -> RocksEngine:
-        return RocksEngine(path, self._memory, self._compression, damaged=damaged or self.kept is not None)
+    def _engine(self, path: Path, damaged: bool = False) -> Engine:
+        return self._engines.open(path, damaged=damaged or self.kept is not None)
 
 
 Forked: TypeAlias = tuple[ShardFiles, Engine, ShardLog]

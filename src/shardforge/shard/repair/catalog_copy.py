@@ -45,7 +45,8 @@ class CatalogCopy(NamedTuple):
 def write_copy(files: Files, folder: Path, engine: Engine) -> None:
     """Put a copy of the engine's present state in the old one's place, durably. Blocks. Raises OSError."""
     draft = folder / f"{NAME}.draft"
-    draft.unlink(missing_ok=True)
+    if files.exists(draft):
+        files.remove(draft)
     with closing(engine.snapshot()) as state:
         head, at = (_INDEX_KEY, applied_of(state).index.to_bytes(8)), 0
         descriptor = files.open(draft, create=True)
@@ -89,7 +90,7 @@ def index_of(files: Files, folder: Path) -> int:
     Raises: DamageError when a part of it cannot be read.
     """
     path = folder / NAME
-    if not path.exists():
+    if not files.exists(path):
         return 0
     found = read_copy(files, folder)
     if found is None or found.gaps:

@@ -6,10 +6,6 @@ besides is applied once more, which changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from pathlib import Path
-from typing import TypeAlias
-
 from shardforge.ids import NodeId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.log.consensus import encode_membership
@@ -23,13 +19,9 @@ from shardforge.shard.state.ledger import Ledger, put_ledger
 from shardforge.storage import change_notes, mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
-from shardforge.storage.files import OsFiles
+from shardforge.storage.engines import Engines
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.past_damage import read_past
-from shardforge.storage.rocksdb.engine_folders import new_folder
-
-MakeEngine: TypeAlias = Callable[[Path, bool], Engine]
-"""An engine over a folder. True: though files of it are damaged."""
 
 _PAIRS_AT_ONCE = 1000
 NO_CATALOG = "Nothing can be found without the catalog. Restore a backup into a new data directory: shardforge restore"
@@ -43,7 +35,7 @@ def rebuild_catalog(
     lacks_files: bool,
     said: str,
     log: ShardLog | None,
-    make_engine: MakeEngine,
+    engines: Engines,
     wall_us: int,
 ) -> tuple[Engine, bool]:
     """Another engine, and whether it lacks anything. Blocks. Raises DamageError when there is nothing to make it of.
@@ -51,11 +43,11 @@ def rebuild_catalog(
     `old`: the damaged one, if it opens; `lacks_files`: it opened without some; `said`: what is wrong with it.
     """
     folder = directory.shard(shard.id).path
-    copy = read_copy(OsFiles(), folder)
+    copy = read_copy(directory.files, folder)
     if copy is not None and log is not None and not log.base_index <= copy.entry <= log.last_index:
         copy = None  # it is of a time when the node was not alone
-    path = new_folder(folder)
-    engine = make_engine(path, False)
+    path = engines.new_folder(folder)
+    engine = engines.open(path)
     try:
         lost = _fill(engine, old, lacks_files, copy)
         known = applied_of(engine)  # the engine must say from which entry on the log is to be applied

@@ -13,7 +13,6 @@ were found are kept in `damaged/`.
 
 from __future__ import annotations
 
-import os
 import struct
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -24,7 +23,7 @@ import msgspec
 from shardforge.ids import META_SHARD, NodeId, Timestamp
 from shardforge.shard.log.consensus import FIRST, found, membership_of
 from shardforge.shard.log.log import Entry, ShardLog
-from shardforge.shard.repair.catalog_salvage import MakeEngine, put_own_records, rebuild_catalog
+from shardforge.shard.repair.catalog_salvage import put_own_records, rebuild_catalog
 from shardforge.shard.repair.survivor import NORMAL, commands_in, go_on_alone
 from shardforge.shard.snapshot.transfer import END, START
 from shardforge.shard.state.command import (
@@ -48,10 +47,9 @@ from shardforge.shard.timeline.records import timeline_in
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Outline
-from shardforge.storage.files import OsFiles
+from shardforge.storage.engines import Engines
+from shardforge.storage.files import Files
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.rocksdb.engine_folders import new_folder
-from shardforge.storage.rocksdb.options import make_manifest
 from shardforge.storage.wal.format import unpack_entry
 from shardforge.storage.wal.log import RaftLog
 from shardforge.storage.wal.remains import SalvagedLog, rewrite_log
@@ -76,30 +74,36 @@ class SalvagedReplica(NamedTuple):
 
 
 def open_salvaged(
-    directory: DataDirectory, path: Path, shard: ShardDescriptor, node: NodeId, make_engine: MakeEngine, wall_us: int
+    directory: DataDirectory,
+    path: Path,
+    shard: ShardDescriptor,
+    node: NodeId,
+    engines: Engines,
+    wall_us: int,
+    kept: bool,
 ) -> SalvagedReplica:
-    """Open a shard that no other node has; `path` is its engine's folder. Blocks.
+    """Open a shard that no other node has; `path` is its engine's folder. `kept`: rewrite no file of it. Blocks.
 
     Raises: DamageError when nothing can be had of it.
     """
     wal = directory.shard(shard.id).wal
-    log = _whole_log(wal)
+    log = _whole_log(directory.files, wal)
     writes: list[KeyValue] = []
     damage = commits = ""
     window: list[Command] = []
-    engine, said = _whole_engine(path, shard, make_engine)
+    engine, said = _whole_engine(path, shard, engines, kept)
     if engine is None and log is not None and log.base_index <= FIRST and shard.epoch == 1:
         directory.keep_damaged(shard.id, path, "Its engine could not be opened")
-        path = new_folder(path.parent)
-        engine = make_engine(path, False)
+        path = engines.new_folder(path.parent)
+        engine = engines.open(path)
         found(engine, log, (node,))
         engine.flush()
         directory.use_folder(path)
         directory.repaired.append(f"shard {shard.id}: data files were damaged, and are made anew from its log")
     elif engine is None and shard.id == META_SHARD:
-        engine, damage = _catalog(directory, path, shard, node, said, log, make_engine, wall_us)
+        engine, damage = _catalog(directory, path, shard, node, said, log, engines, wall_us)
     elif engine is None:
-        engine, damage, lacking = _damaged_engine(directory, path, shard, said, make_engine)
+        engine, damage, lacking = _damaged_engine(directory, path, shard, said, engines)
         if lacking:
             commits = f"the commits in {', '.join(lacking)}, as the MANIFEST is damaged too"
         if not _has_own_records(engine, shard):
@@ -114,9 +118,9 @@ def open_salvaged(
         log = None
     if log is None:
         directory.keep_damaged(shard.id, wal, "The log could not be read")
-        lost, writes = _salvage_log(wal, engine, applied if applied.index else Applied(FIRST, FIRST))
+        lost, writes = _salvage_log(directory.files, wal, engine, applied if applied.index else Applied(FIRST, FIRST))
         commits = ", and ".join(filter(None, (commits, lost)))
-        log = RaftLog.open(wal)
+        log = RaftLog.open(wal, directory.files)
         what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
         directory.repaired.append(f"shard {shard.id}: the log was damaged. {what}")
         if shard.id == META_SHARD:
@@ -133,20 +137,20 @@ def _timestamp_at(meta: Engine, wall_us: int) -> int:
         return wall_us
 
 
-def _whole_log(folder: Path) -> RaftLog | None:
+def _whole_log(files: Files, folder: Path) -> RaftLog | None:
     try:
-        return RaftLog.open(folder)
+        return RaftLog.open(folder, files)
     except DamageError:
         return None
 
 
-def _whole_engine(path: Path, shard: ShardDescriptor, make_engine: MakeEngine) -> tuple[Engine | None, str]:
+def _whole_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bool) -> tuple[Engine | None, str]:
     """The engine if nothing is wrong with it, as far as is looked, and else what is.
 
     The catalog is read to its end: a lone node needs all of it.
     """
     try:
-        engine = make_engine(path, False)
+        engine = engines.open(path, damaged=kept)
     except DamageError as damage:
         return None, damage.message
     said = "the shard's own records cannot be read"
@@ -178,18 +182,18 @@ def _catalog(
     node: NodeId,
     said: str,
     log: ShardLog | None,
-    make_engine: MakeEngine,
+    engines: Engines,
     wall_us: int,
 ) -> tuple[Engine, str]:
     """Rebuild the catalog's engine. Also return what was wrong with the old one, if that has cost anything."""
     old: Engine | None = None
     lacking: list[str] = []
     try:
-        old, said, lacking = _damaged_engine(directory, path, shard, said, make_engine)
+        old, said, lacking = _damaged_engine(directory, path, shard, said, engines)
     except DamageError as damage:
         said = damage.message
     try:
-        engine, lost = rebuild_catalog(directory, shard, node, old, bool(lacking), said, log, make_engine, wall_us)
+        engine, lost = rebuild_catalog(directory, shard, node, old, bool(lacking), said, log, engines, wall_us)
     finally:
         if old is not None:
             old.close()
@@ -200,7 +204,7 @@ def _catalog(
 
 
 def _damaged_engine(
-    directory: DataDirectory, path: Path, shard: ShardDescriptor, said: str, make_engine: MakeEngine
+    directory: DataDirectory, path: Path, shard: ShardDescriptor, said: str, engines: Engines
 ) -> tuple[Engine, str, list[str]]:
     """An engine over damaged files, what is wrong with it, and the files that it lacks without an error to say so.
 
@@ -208,18 +212,15 @@ def _damaged_engine(
     """
     directory.keep_damaged(shard.id, path, said)
     try:
-        return make_engine(path, True), said, []
+        return engines.open(path, damaged=True), said, []
     except DamageError:
         pass
-    folder = new_folder(path.parent)
-    folder.mkdir(mode=0o700)
-    for file in path.glob("*.sst"):
-        os.link(file, folder / file.name)
+    folder = engines.new_folder(path.parent)
     try:
-        lacking = make_manifest(folder)
-    except Exception as error:
-        raise DamageError(f"{said}; and it cannot be made anew: {error}") from error
-    engine = make_engine(folder, True)
+        lacking = engines.make_manifest(path, folder)
+    except DamageError as error:
+        raise DamageError(f"{said}; and it cannot be made anew: {error.message}") from error
+    engine = engines.open(folder, damaged=True)
     directory.use_folder(folder)
     said += ". It was made anew from the data files: rows that were deleted of late may be there again"
     return engine, said, lacking
@@ -239,9 +240,8 @@ def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
     return True
 
 
-def _salvage_log(folder: Path, engine: Engine, applied: Applied) -> tuple[str, list[KeyValue]]:
+def _salvage_log(files: Files, folder: Path, engine: Engine, applied: Applied) -> tuple[str, list[KeyValue]]:
     """Make a log of what one still has after the engine's last entry; which commits are lost, and what they wrote."""
-    files = OsFiles()
     remains = SalvagedLog(files, folder, applied.index)
     entries: list[Entry] = []
     missing, term = 0, applied.term

@@ -19,7 +19,7 @@ from shardforge.scheduler import sliced
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineError, Removals, Write
-from shardforge.storage.files import FULL_SYNC, OsFiles, no_space
+from shardforge.storage.files import FULL_SYNC, OS_FILES, no_space
 from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine_folders import link_flushed, new_anchor, remove_anchor, remove_logs
@@ -41,7 +41,7 @@ from shardforge.storage.rocksdb.options import PROPERTIES, options_of
 from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END
 from shardforge.storage.rocksdb.reader import RocksReader, closed_get
 from shardforge.storage.rocksdb.sizes import FileSizes
-from shardforge.storage.space import file_size, measure
+from shardforge.storage.space import file_size
 from shardforge.storage.sst.writer import link_file, link_table
 from shardforge.storage.tally import RecentWrites, Tally
 
@@ -97,7 +97,7 @@ class RocksEngine(RocksReader):
         try:
             self._anchor = new_anchor(path)
             remove_logs(path)
-            files = file_size(measure(path).total)
+            files = file_size(OS_FILES.measure(path).total)
             options = options_of(shared, memory, compression, files, damaged=damaged)
             # Without the second mention an existing database gets the options of its first day, and a small cache.
             database = rocksdict.Rdict(f"{self._anchor}/..", options, {"default": options})
@@ -271,7 +271,7 @@ class RocksEngine(RocksReader):
     def can_flush(self) -> bool:
         """Whether the disk has room for the memtable."""
         try:
-            return not self._retired and measure(self.path).free > self.memtable_bytes() + _FLUSH_OVERHEAD
+            return not self._retired and OS_FILES.measure(self.path).free > self.memtable_bytes() + _FLUSH_OVERHEAD
         except OSError:
             return True  # the flush will say what is wrong
 
@@ -290,7 +290,7 @@ class RocksEngine(RocksReader):
         try:
             database.flush(wait=True)
             if FULL_SYNC is not None:  # RocksDB's own syncs may end in the drive's cache
-                OsFiles().sync_folder(self.path)
+                OS_FILES.sync_folder(self.path)
             pieces.remove(unused)
         except Exception as error:
             raise self._failure(error, "flush data", database) from error

@@ -20,7 +20,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from shardforge.storage.files import Files
+from shardforge.storage.files import Files, matching
 
 DATA: Final = "data"
 _READY: Final = "data.ready"
@@ -88,24 +88,24 @@ def without_anchors(text: str) -> str:
     return _DETOUR.sub("", text)
 
 
-def interrupted(shard: Path) -> str | None:
+def interrupted(files: Files, shard: Path) -> str | None:
     """The folder that a node of format 1 was putting in the place of `data` when it stopped."""
-    return _READY if (shard / _READY).exists() else None
+    return _READY if files.exists(shard / _READY) else None
 
 
 def put_in_place(files: Files, folder: Path) -> None:
     """Give the name `data` to the folder that metadata.toml names, durably. A folder that is gone has it already."""
-    if folder.exists():
+    if files.exists(folder):
         with suppress(FileNotFoundError):
-            shutil.rmtree(folder.with_name(DATA))
+            files.remove_folder(folder.with_name(DATA))
         files.rename(folder, folder.with_name(DATA))
     files.sync_folder(folder.parent)
 
 
-def remove_others(shard: Path) -> None:
+def remove_others(files: Files, shard: Path) -> None:
     """Remove the folders that stops and crashes left beside `data`."""
-    for path in shard.glob(f"{DATA}.*"):
-        shutil.rmtree(path)
+    for path in matching(files, shard, f"{DATA}.*"):
+        files.remove_folder(path)
 
 
 def remove(path: Path) -> None:

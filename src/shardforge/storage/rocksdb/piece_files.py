@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from google_crc32c import value as crc32c
 
 from shardforge.storage.engine import Pair
-from shardforge.storage.files import OsFiles
+from shardforge.storage.files import OS_FILES
 from shardforge.storage.rocksdb.large_values import MARK, MissingPieceError, is_stub, stub_of
 
 PIECES: Final = b"f"
@@ -72,7 +72,7 @@ class PieceReader:
         assert place is not None, "it is the stub of a piece"
         path = _path(self._folder, place.file)
         try:
-            data = OsFiles().read(path, place.offset, place.size)
+            data = OS_FILES.read(path, place.offset, place.size)
         except FileNotFoundError as error:
             raise MissingPieceError(f"{path} is missing") from error
         if crc32c(data) != place.checksum:
@@ -86,7 +86,7 @@ class PieceFiles:
     def __init__(self, folder: Path) -> None:
         self.reader = PieceReader(folder)
         self._folder = folder
-        self._files = OsFiles()
+        self._files = OS_FILES
         self._lock = Lock()
         self._known = {int(path.stem) for path in folder.glob(f"*{_SUFFIX}")}
         self._last = max(self._known, default=0)

@@ -15,11 +15,10 @@ from typing import Final
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import ListedFile
-from shardforge.storage.files import OsFiles, no_space
+from shardforge.storage.files import OS_FILES, no_space
 from shardforge.storage.rocksdb.engine_folders import remove
 from shardforge.storage.rocksdb.options import files_of
 from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END
-from shardforge.storage.space import measure
 
 ROCKSDB: Final = "rocksdb"
 _NAME: Final = re.compile(r"[0-9]+\.(sst|pieces)|MANIFEST-[0-9]+|CURRENT")
@@ -42,7 +41,7 @@ class RocksExport:
 
     def read(self, name: str, offset: int, size: int) -> bytes:
         """Up to `size` bytes of a listed file. Raises OSError."""
-        return OsFiles().read(self._folder / name, offset, size)
+        return OS_FILES.read(self._folder / name, offset, size)
 
     def close(self) -> None:
         """Remove the checkpoint."""
@@ -55,7 +54,7 @@ class RocksImport:
     def __init__(self, folder: Path, open_engine: Callable[[Path], Engine]) -> None:
         self._folder = folder
         self._open_engine = open_engine
-        self._files = OsFiles()
+        self._files = OS_FILES
         self._lock = Lock()
         self._tables: set[str] = set()
         self._engine: Engine | None = None
@@ -65,7 +64,7 @@ class RocksImport:
         """Make the folder, unless the disk has no room for the files."""
         if not all(_NAME.fullmatch(file.name) for file in files):
             raise DamageError("another node has listed a file that no engine has")
-        if measure(self._folder.parent).free < sum(file.size for file in files):
+        if OS_FILES.measure(self._folder.parent).free < sum(file.size for file in files):
             raise no_space()
         self._tables = {file.name for file in files if file.name.endswith(".sst")}
         with self._lock:

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError, unreadable
-from shardforge.storage.files import Files, NoSpaceError, OsFiles, failure, is_full
+from shardforge.storage.files import OS_FILES, Files, NoSpaceError, failure, is_full, matching
 from shardforge.storage.wal.format import (
     BASE,
     CUT,
@@ -131,7 +131,7 @@ class RaftLog:
 
         Raises: StorageError XX001 for a damaged log, naming file, offset and what is lost.
         """
-        log = cls(folder, files or OsFiles(), segment_size)
+        log = cls(folder, files or OS_FILES, segment_size)
         try:
             log._recover()
         except OSError as error:
@@ -140,7 +140,7 @@ class RaftLog:
         return log
 
     def _recover(self) -> None:
-        for draft in self._folder.glob("*.draft"):
+        for draft in matching(self._files, self._folder, "*.draft"):
             self._files.remove(draft)
         try:
             found = recover(self._files, self._folder)

@@ -52,10 +52,9 @@ def segment_name(sequence: int) -> str:
     return f"{sequence:016d}.log"
 
 
-def segments_in(folder: Path) -> dict[int, Path]:
+def segments_in(files: Files, folder: Path) -> dict[int, Path]:
     """The segment files of a log by sequence, ascending."""
-    paths = sorted(path for path in folder.iterdir() if _SEGMENT_NAME.fullmatch(path.name))
-    return {int(path.stem): path for path in paths}
+    return {int(path.stem): path for path in files.entries(folder) if _SEGMENT_NAME.fullmatch(path.name)}
 
 
 @dataclass(slots=True)
@@ -92,7 +91,7 @@ def recover(files: Files, folder: Path) -> Recovered:
 
     Raises: DamageError, naming file, offset and what is lost; OSError.
     """
-    paths = segments_in(folder)
+    paths = segments_in(files, folder)
     mark, mark_damage = _read_mark(files, folder)
     if not paths:
         if mark != _NOTHING:

@@ -54,7 +54,7 @@ class SalvagedLog:
         """Whether the end cannot be read: nobody knows how many entries there were."""
         self._after = after
         self._last = after
-        paths = segments_in(folder)
+        paths = segments_in(files, folder)
         try:
             mark = unpack_mark(files.read(folder / MARK_NAME, 0, MARK_SIZE))
         except OSError:
@@ -130,7 +130,7 @@ def rewrite_log(
     files: Files, folder: Path, base: tuple[int, int], hard: HardState, entries: Sequence[tuple[int, int, bytes]]
 ) -> None:
     """Let the log be these entries, which follow the one at `base`; other segments count no more. Raises OSError."""
-    sequence = max(segments_in(folder), default=0) + 1
+    sequence = max(segments_in(files, folder), default=0) + 1
     data = bytearray(pack_header(Header(sequence, 0, 0)))
     position = pack_position(*base)
     changes = [(START, position), (HARD, pack_hard(*hard)), (BASE, position)]
