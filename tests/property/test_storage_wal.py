@@ -1,21 +1,22 @@
 """The Raft log against a list, through crashes at any point of a sync."""
 
 import errno
-import os
 import random
-import tempfile
 from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from hypothesis import example, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shardforge.errors import StorageError
-from shardforge.storage.files import OsFiles
+from shardforge.sim.files import SimFiles
 from shardforge.storage.wal.format import HardState
 from shardforge.storage.wal.log import RaftLog
 
+FOLDER = Path("/")
 SEGMENT_SIZE = 500
 
 
@@ -34,60 +35,13 @@ class State(NamedTuple):
         return tuple(entry for entry in self.entries if entry[0] < index)
 
 
-PAGE = 64
+def fail_after(files: SimFiles, operations: int) -> None:
+    """Let that many operations succeed, and no further one."""
+    made = count()
+    files.fails = lambda: errno.EIO if next(made) >= operations else None
 
 
-class CrashingFiles(OsFiles):
-    """Stops at a chosen operation, having written a part of its bytes; then nothing works.
-
-    A power cut after it leaves any pages of what was not synced, in any combination.
-    """
-
-    def __init__(self) -> None:
-        self.operations_left = -1
-        self.part = 0.0
-        self._synced: dict[int, bytes] = {}
-        """The content of each file at its last sync, by inode."""
-
-    def lose_power(self, folder: Path, randomness: random.Random) -> None:
-        """Make each page of the folder's files what it was when they were last synced, or what it is now."""
-        for path in folder.iterdir():
-            new, old = path.read_bytes(), self._synced.get(path.stat().st_ino, b"")
-            size = randomness.randint(len(old), max(len(old), len(new)))
-            pages = [randomness.choice((old, new))[at : at + PAGE].ljust(PAGE, b"\0") for at in range(0, size, PAGE)]
-            path.write_bytes(b"".join(pages)[:size])
-
-    def _step(self) -> bool:
-        if self.operations_left == 0:
-            return True
-        self.operations_left -= 1
-        return False
-
-    def write(self, descriptor: int, data: bytes, offset: int) -> None:
-        if self._step():
-            super().write(descriptor, data[: int(len(data) * self.part)], offset)
-            raise OSError(errno.EIO, "crash")
-        super().write(descriptor, data, offset)
-
-    def sync(self, descriptor: int) -> None:
-        if self._step():
-            raise OSError(errno.EIO, "crash")
-        super().sync(descriptor)
-        state = os.fstat(descriptor)
-        self._synced[state.st_ino] = os.pread(descriptor, state.st_size, 0)
-
-    def rename(self, source: Path, target: Path) -> None:
-        if self._step():
-            raise OSError(errno.EIO, "crash")
-        super().rename(source, target)
-
-    def remove(self, path: Path) -> None:
-        if self._step():
-            raise OSError(errno.EIO, "crash")
-        super().remove(path)
-
-
-def sync(log: RaftLog, files: CrashingFiles, aside: bool) -> None:
+def sync(log: RaftLog, files: SimFiles, aside: bool) -> None:
     """Make everything durable, the one way or the other."""
     descriptor = log.try_write() if aside else None
     if descriptor is None:
@@ -166,78 +120,62 @@ def changed(kind: str, number: int, size: int, state: State, log: RaftLog, term:
 
 @settings(max_examples=150, deadline=None)
 @given(steps=STEPS)
-@example(steps=[("append", 0, 0, 0.0), ("power cut", 0, 0, 0.25)]).via("a new mark of which a part was written")
 def test_what_was_synced_survives_and_the_rest_is_a_prefix(
     steps: list[tuple[str, int, int, float]],
 ) -> None:
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        files = CrashingFiles()
-        log = RaftLog.open(folder, files, segment_size=SEGMENT_SIZE)
-        synced = state = State((0, 0), (), HardState(0, 0, 0))
-        reachable = [state]  # from what was synced, through each change since
-        for term, (kind, number, size, part) in enumerate(steps, 1):
-            if kind in ("append", "replace", "cut", "hard", "reset"):
-                states = changed(kind, number, size, state, log, term)
-                reachable += states
-                state = states[-1]
-            elif kind == "prefix":
-                index = min(log.durable_index, state.base[0] + number)
-                if index > state.base[0]:
-                    known = log.term(index)
-                    assert known is not None
-                    log.truncate_prefix(index)
-                    kept = tuple(entry for entry in state.entries if entry[0] > index)
-                    synced = state = State((index, known), kept, state.hard)
-                    reachable = [state]
-            elif kind == "sync":
-                sync(log, files, part < 0.5)
-                synced, reachable = state, [state]
-                assert log.durable_index == state.last or state.last == state.base[0]
-            elif kind == "reopen":
-                log.sync()
-                log.close()
-                log = RaftLog.open(folder, files, segment_size=SEGMENT_SIZE)
-                synced, reachable = state, [state]
-            else:
-                cut = random.Random(part) if kind == "power cut" else None
-                log, state = crash(folder, log, files, number % 8, part, reachable, cut)
-                synced, reachable = state, [state]
-            assert state_of(log) == state
-        log.close()
-        log = RaftLog.open(folder, segment_size=SEGMENT_SIZE)
-        assert state_of(log) == synced
-        log.close()
+    files = SimFiles("disk", random.Random(repr(steps)))
+    log = RaftLog.open(FOLDER, files, segment_size=SEGMENT_SIZE)
+    synced = state = State((0, 0), (), HardState(0, 0, 0))
+    reachable = [state]  # from what was synced, through each change since
+    for term, (kind, number, size, part) in enumerate(steps, 1):
+        if kind in ("append", "replace", "cut", "hard", "reset"):
+            states = changed(kind, number, size, state, log, term)
+            reachable += states
+            state = states[-1]
+        elif kind == "prefix":
+            index = min(log.durable_index, state.base[0] + number)
+            if index > state.base[0]:
+                known = log.term(index)
+                assert known is not None
+                log.truncate_prefix(index)
+                kept = tuple(entry for entry in state.entries if entry[0] > index)
+                synced = state = State((index, known), kept, state.hard)
+                reachable = [state]
+        elif kind == "sync":
+            sync(log, files, part < 0.5)
+            synced, reachable = state, [state]
+            assert log.durable_index == state.last or state.last == state.base[0]
+        elif kind == "reopen":
+            log.sync()
+            log.close()
+            log = RaftLog.open(FOLDER, files, segment_size=SEGMENT_SIZE)
+            synced, reachable = state, [state]
+        else:
+            files = crash(log, files, number % 12, part < 0.5, reachable, kind == "power cut")
+            log = RaftLog.open(FOLDER, files, segment_size=SEGMENT_SIZE)
+            state = state_of(log)
+            assert state in reachable
+            synced, reachable = state, [state]
+        assert state_of(log) == state
+    log.close()
+    log = RaftLog.open(FOLDER, files.after_crash("disk"), segment_size=SEGMENT_SIZE)
+    assert state_of(log) == synced
+    log.close()
 
 
-def crash(
-    folder: Path,
-    log: RaftLog,
-    files: CrashingFiles,
-    operation: int,
-    part: float,
-    reachable: list[State],
-    cut: random.Random | None,
-) -> tuple[RaftLog, State]:
-    """Crash in the middle of a sync, then once more while opening; the log is one of `reachable`."""
-    files.operations_left, files.part = operation, part
+def crash(log: RaftLog, files: SimFiles, operation: int, aside: bool, reachable: list[State], power: bool) -> SimFiles:
+    """Crash in the middle of a sync, then once more while opening. A sync that succeeds leaves one state reachable."""
+    fail_after(files, operation)
+    with suppress(StorageError):
+        sync(log, files, aside)
+        del reachable[:-1]
+    log.close()
+    files = files.after_crash("disk") if power else files
+    fail_after(files, operation)
     try:
-        sync(log, files, part < 0.5)
-        reachable = reachable[-1:]
-    except StorageError:
-        log.close()
-    else:
-        log.close()
-    if cut is not None:
-        files.lose_power(folder, cut)
-    files.operations_left = operation // 2
-    try:
-        RaftLog.open(folder, files, segment_size=SEGMENT_SIZE).close()
+        RaftLog.open(FOLDER, files, segment_size=SEGMENT_SIZE).close()
     except StorageError as error:
         if error.sqlstate == "XX001":
             raise
-    files.operations_left = -1
-    log = RaftLog.open(folder, files, segment_size=SEGMENT_SIZE)
-    found = state_of(log)
-    assert found in reachable
-    return log, found
+    files.fails = lambda: None
+    return files.after_crash("disk") if power else files

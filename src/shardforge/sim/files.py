@@ -1,0 +1,317 @@
+"""A file system in memory that crashes, fills up, fails and loses bits, after Pebble's `vfs.MemFS`.
+
+A crash keeps what was synced. Of the rest, the seed chooses for each file and folder on its own:
+
+    a folder    its names as they were at some moment since its last sync
+    a file      its writes up to some moment since its last sync, and at times single sectors of the later ones
+
+A sync that fails forgets its writes, as Linux does: reads still show them, and no later sync stores them.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import random
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from shardforge.storage.files import Measure, Status
+
+DISK_BYTES: Final = 1 << 30
+SECTOR_BYTES: Final = 64
+"""A sector is written whole or not at all. It is so small that one entry of a log can be torn."""
+LOSES_ALL: Final = 0.5
+"""The share of crashes that keep nothing but what was synced."""
+
+_Write: TypeAlias = tuple[int, bytes | None]
+"""An offset, and the bytes from there on. None cuts the file there."""
+
+
+@dataclass(slots=True, eq=False)
+class _File:
+    inode: int
+    data: bytearray = field(default_factory=bytearray)
+    synced: bytearray = field(default_factory=bytearray)
+    unsynced: list[_Write] = field(default_factory=list)
+    allocated: int = 0
+    locked_by: int = -1
+
+
+@dataclass(slots=True, eq=False)
+class _Folder:
+    inode: int
+    names: dict[str, _File | _Folder] = field(default_factory=dict)
+    earlier: list[dict[str, _File | _Folder]] = field(default_factory=list)
+    """The names before each change since the last sync."""
+
+    def change(self, names: dict[str, _File | _Folder | None]) -> None:
+        self.earlier.append(self.names)
+        self.names = {name: node for name, node in {**self.names, **names}.items() if node is not None}
+
+    def walk(self) -> Iterator[_File | _Folder]:
+        yield self
+        for node in self.names.values():
+            yield from node.walk() if isinstance(node, _Folder) else (node,)
+
+
+class SimFiles:
+    """`storage.files.Files` of one disk, from one start of its machine to the next crash."""
+
+    def __init__(self, name: str, randomness: random.Random) -> None:
+        self.name = name
+        self.random = randomness
+        self.fails: Callable[[], int | None] = lambda: None
+        """This is asked before each change and each sync. It returns the errno of a failure."""
+        self._numbers = count(1)
+        self._root = _Folder(0)
+        self._open: dict[int, _File] = {}
+        self._used = 0
+        self._capacity = DISK_BYTES
+
+    # ---- faults ----------------------------------------------------------------------------------
+
+    def after_crash(self, name: str) -> SimFiles:
+        """Another disk with what a loss of power would leave of this one now."""
+        found = SimFiles(name, self.random)
+        found._numbers = self._numbers
+        found._root = self._folder_left(self._root, loses_all=self.random.random() < LOSES_ALL)
+        found._count_used()
+        return found
+
+    def _folder_left(self, folder: _Folder, *, loses_all: bool) -> _Folder:
+        moments, left = [*folder.earlier, folder.names], _Folder(folder.inode)
+        for name, node in (moments[0] if loses_all else self.random.choice(moments)).items():
+            if isinstance(node, _Folder):
+                left.names[name] = self._folder_left(node, loses_all=loses_all)
+            else:
+                data = node.synced.copy() if loses_all else self._torn(node)
+                left.names[name] = _File(node.inode, data, data.copy(), allocated=node.allocated)
+        return left
+
+    def _torn(self, file: _File) -> bytearray:
+        data, whole = file.synced.copy(), self.random.randint(0, len(file.unsynced))
+        for write in file.unsynced[:whole]:
+            _apply(data, *write)
+        for offset, written in file.unsynced[whole : self.random.randint(whole, len(file.unsynced))]:
+            for at in range(-(offset % SECTOR_BYTES), len(written or b""), SECTOR_BYTES):
+                if written and self.random.getrandbits(1):
+                    _apply(data, offset + max(at, 0), written[max(at, 0) : at + SECTOR_BYTES])
+        return data
+
+    def fill(self, free: int | None) -> None:
+        """Let another program take all of the disk but `free` bytes. None gives it back."""
+        self._capacity = DISK_BYTES if free is None else self._used + free
+
+    def flip(self, path: Path, offset: int) -> None:
+        """Damage a byte that is durable."""
+        file = self._file(path)
+        file.data[offset] = file.synced[offset] = file.synced[offset] ^ 1 << self.random.randrange(8)
+
+    def write_back(self, path: Path) -> None:
+        """Store a file's bytes without a sync, as the kernel does after some seconds."""
+        _store(self._file(path))
+
+    def check(self) -> None:
+        """Raise OSError if the disk fails now."""
+        if code := self.fails():
+            raise _error(code)
+
+    # ---- descriptors -----------------------------------------------------------------------------
+
+    def open(self, path: Path, *, create: bool = False) -> int:
+        """A descriptor. No number is given twice."""
+        descriptor = next(self._numbers)
+        if create:
+            self._add(path, _File(descriptor))
+        self._open[descriptor] = self._file(path)
+        return descriptor
+
+    def lock(self, path: Path) -> int:
+        """A descriptor that holds the file's lock."""
+        if self.exists(path) and self._file(path).locked_by in self._open:
+            raise _error(errno.EWOULDBLOCK, path)
+        descriptor = self.open(path, create=not self.exists(path))
+        self._open[descriptor].locked_by = descriptor
+        return descriptor
+
+    def write(self, descriptor: int, data: bytes, offset: int) -> None:
+        """Write at an offset. A write that fails has written a part."""
+        file = self._opened(descriptor)
+        self._allocate(file, offset + len(data))
+        if code := self.fails():
+            end = offset + self.random.randint(0, len(data))
+            data = data[: max(0, end - end % SECTOR_BYTES - offset)]
+        _apply(file.data, offset, data)
+        file.unsynced.append((offset, data))
+        if code:
+            raise _error(code)
+
+    def reserve(self, descriptor: int, offset: int, size: int) -> None:
+        """Allocate room. Only its first zeros can be read, so that a large reserve costs no memory."""
+        self.check()
+        file = self._opened(descriptor)
+        self._allocate(file, offset + size)
+        self.write(descriptor, b"", offset + min(size, 64 * SECTOR_BYTES))
+
+    def truncate(self, descriptor: int, size: int) -> None:
+        """Cut a file."""
+        self.check()
+        file = self._opened(descriptor)
+        del file.data[size:]
+        file.unsynced.append((size, None))
+        file.allocated = size
+        self._count_used()
+
+    def sync(self, descriptor: int) -> None:
+        """Make a file's bytes durable."""
+        file = self._opened(descriptor)
+        if code := self.fails():
+            file.synced, file.unsynced = self._torn(file), []
+            raise _error(code)
+        _store(file)
+
+    def close(self, descriptor: int) -> None:
+        """Release a descriptor."""
+        del self._open[descriptor]
+
+    def _opened(self, descriptor: int) -> _File:
+        if descriptor not in self._open:
+            raise _error(errno.EBADF)
+        return self._open[descriptor]
+
+    def _allocate(self, file: _File, size: int) -> None:
+        if (more := size - file.allocated) > 0:
+            if self._used + more > self._capacity:
+                raise _error(errno.ENOSPC)
+            self._used, file.allocated = self._used + more, size
+
+    def _count_used(self) -> None:
+        self._used = sum({node.inode: node.allocated for node in self._root.walk() if isinstance(node, _File)}.values())
+
+    # ---- names -----------------------------------------------------------------------------------
+
+    def read(self, path: Path, offset: int = 0, size: int | None = None) -> bytes:
+        """Read what was written, synced or not."""
+        return bytes(self._file(path).data[offset : None if size is None else offset + size])
+
+    def make_folder(self, path: Path) -> None:
+        """Make a folder and those above it."""
+        if not self.exists(path):
+            self.make_folder(path.parent)
+            self._add(path, _Folder(next(self._numbers)))
+
+    def link(self, source: Path, target: Path) -> None:
+        """Give a file a second name."""
+        self._add(target, self._file(source))
+
+    def rename(self, source: Path, target: Path) -> None:
+        """Move a file or folder. Only within one folder does a crash leave exactly one of the two names."""
+        node, replaced = self._node(source), self._find(target)
+        here, there = self._folder(source.parent), self._folder(target.parent)
+        if isinstance(replaced, _Folder) and replaced.names:
+            raise _error(errno.ENOTEMPTY, target)
+        self.check()
+        if here is there:
+            here.change({source.name: None, target.name: node})
+        else:
+            here.change({source.name: None})
+            there.change({target.name: node})
+        if replaced is not None:
+            self._count_used()
+
+    def remove(self, path: Path) -> None:
+        """Remove a file, or a folder with its entries, one by one."""
+        if isinstance(self._node(path), _Folder):
+            for entry in self.entries(path):
+                self.remove(entry)
+        self.check()
+        self._folder(path.parent).change({path.name: None})
+        self._count_used()
+
+    discard = remove_folder = remove
+
+    def sync_folder(self, path: Path) -> None:
+        """Make the names in a folder durable."""
+        self.check()
+        self._folder(path).earlier.clear()
+
+    def exists(self, path: Path) -> bool:
+        """Whether the name is taken."""
+        return self._find(path) is not None
+
+    def entries(self, folder: Path) -> list[Path]:
+        """The entries of a folder, by name."""
+        return [folder / name for name in sorted(self._folder(folder).names)]
+
+    def status(self, path: Path) -> Status:
+        """Describe a file or folder. The order of creation stands for the time."""
+        node = self._node(path)
+        if isinstance(node, _Folder):
+            return Status(True, 0, 0, node.inode)
+        return Status(False, len(node.data), node.allocated, node.inode)
+
+    def inode(self, path: Path) -> int:
+        """A number that stays with a file or folder through renames, crashes and copies."""
+        return self._node(path).inode
+
+    def inodes(self) -> set[int]:
+        """The numbers of all files and folders."""
+        return {node.inode for node in self._root.walk()}
+
+    def identity(self, path: Path) -> str:
+        """The disk's name, and the file's number."""
+        return f"{self.name}/{self.inode(path)}"
+
+    def measure(self, path: Path) -> Measure:
+        """The disk's space."""
+        return Measure(max(0, self._capacity - self._used), DISK_BYTES)
+
+    def _add(self, path: Path, node: _File | _Folder) -> None:
+        if self.exists(path):
+            raise _error(errno.EEXIST, path)
+        self.check()
+        self._folder(path.parent).change({path.name: node})
+
+    def _find(self, path: Path) -> _File | _Folder | None:
+        node: _File | _Folder | None = self._root
+        for name in path.parts[bool(path.root) :]:
+            node = node.names.get(name) if isinstance(node, _Folder) else None
+        return node
+
+    def _node(self, path: Path) -> _File | _Folder:
+        if (node := self._find(path)) is None:
+            raise _error(errno.ENOENT, path)
+        return node
+
+    def _file(self, path: Path) -> _File:
+        if not isinstance(node := self._node(path), _File):
+            raise _error(errno.EISDIR, path)
+        return node
+
+    def _folder(self, path: Path) -> _Folder:
+        if not isinstance(node := self._node(path), _Folder):
+            raise _error(errno.ENOTDIR, path)
+        return node
+
+
+def _store(file: _File) -> None:
+    for offset, written in file.unsynced:
+        _apply(file.synced, offset, written)
+    file.unsynced.clear()
+
+
+def _apply(data: bytearray, offset: int, written: bytes | None) -> None:
+    if written is None:
+        del data[offset:]
+        return
+    if offset > len(data):
+        data.extend(bytes(offset - len(data)))
+    data[offset : offset + len(written)] = written
+
+
+def _error(code: int, path: Path | None = None) -> OSError:
+    return OSError(code, os.strerror(code), path and str(path))
