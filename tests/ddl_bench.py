@@ -11,6 +11,7 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
@@ -62,6 +63,7 @@ class Bench:
         self.sequences = SequenceState(self.settings, self)
         self.lock_owner = LockOwner(session_id)
         self.workers = self.renewer = None
+        self.bulk = Chooser(None)
         self.statement_us = 0
         self.catalog = store.current(database)
         self.notices: list[str] = []

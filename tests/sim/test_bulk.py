@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shardforge.sim.workloads import basic as workloads
-from shardforge.sql.bulk import jobs, stored
+from shardforge.sql.bulk import choice, jobs, stored
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.tables import alter_table
 from tests.sim.seeds import assert_noticed, assert_sound
@@ -26,7 +26,7 @@ CHANGES = (
 @pytest.fixture(autouse=True)
 def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Every table is copied by files, in small runs; how many files each run was."""
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 0)
+    monkeypatch.setattr(choice, "DDL_ROWS", 0)
     monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 8)
     monkeypatch.setattr(stored, "BLOCK_ROWS", 7)
     monkeypatch.setattr(jobs, "RUN_BYTES", 500)

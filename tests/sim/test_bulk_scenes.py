@@ -31,7 +31,7 @@ from shardforge.shard.calls.messages import (
 )
 from shardforge.shard.state.command import Commit, Ingest, Piece, PrepareFile
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sql.bulk import checking, encoding, jobs, sources
+from shardforge.sql.bulk import checking, choice, encoding, jobs, sources
 from shardforge.sql.copy import bulk
 from shardforge.sql.ddl.backfill import by_rows, by_workers, checks
 from shardforge.sql.session.session import Session
@@ -53,10 +53,10 @@ BACK = Selection("shardforge", "t", "back")
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Few rows go by workers, and take several pages and pieces."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(choice, "COPY_BYTES", 50)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 300)
     monkeypatch.setattr(encoding, "RUN_BYTES", 1500)
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 10)
+    monkeypatch.setattr(choice, "DDL_ROWS", 10)
     monkeypatch.setattr(by_workers, "FETCH_BYTES", 2000)
     monkeypatch.setattr(sources, "PAGE_PAIRS", 7)
     monkeypatch.setattr(pieces, "PIECE_BYTES", 500)
@@ -265,10 +265,8 @@ async def test_every_node_tells_the_same_sizes(cluster: Cluster) -> None:
 async def test_a_backup_and_a_restore_outlive_a_leader(cluster: Cluster, *, kind: type) -> None:
     await (await cluster.session(1)).run(FILL)
     archive, asked = memory_archive(), LocalCluster(cluster[BARE].instance)
-    if kind is Commit:  # as a small restore goes
-        asked._landing.takes = lambda *_: False
-    if kind is ReadPortion:  # as a small backup goes
-        asked._pages.read = lambda *_: asyncio.sleep(0)
+    if kind in (Commit, ReadPortion):
+        cluster[BARE].instance.workers.setting = cluster[LEADER].instance.workers.setting = "rows"
     held = cluster.hold(READ_PAGE, sender=BARE, to=LEADER) if kind is Page else held_at(cluster, kind)
     crash = asyncio.create_task(crash_at(cluster, held))
     await cluster[BARE].begin(create(asked, archive))
@@ -327,7 +325,7 @@ async def test_a_dropped_table_stays_until_a_hold_of_any_node_ends(cluster: Clus
 async def test_work_without_a_worker_makes_no_call_for_each_row(
     cluster: Cluster, *, statement: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 1_000_000)
+    monkeypatch.setattr(choice, "DDL_ROWS", 1_000_000)
     client, access, rows = await cluster.session(BARE), cluster[BARE].services.client, 2000
     await client.run(FILL.replace(str(ROWS), str(rows)))
     before = access.calls
@@ -344,7 +342,7 @@ async def test_a_copy_beside_other_rows_makes_no_call_for_each_row(
     cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.undo()
-    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     client, access, rows = await cluster.session(BARE), cluster[BARE].services.client, 1000
     await client.run(FILL, "CREATE TABLE child (id serial PRIMARY KEY, name text UNIQUE, parent int REFERENCES t)")
     lines, before = "".join(f"name {row}\t{row % ROWS + 1}\n" for row in range(rows)), access.calls

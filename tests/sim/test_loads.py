@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shardforge.shard.locks.pending import PendingCommit
-from shardforge.sql.bulk import encoding
+from shardforge.sql.bulk import choice, encoding
 from shardforge.sql.copy import bulk
 from shardforge.txn.transaction import Transaction
 from tests.sim.seeds import assert_noticed, assert_sound
@@ -21,7 +21,7 @@ MINUTES = 0.2
 @pytest.fixture(autouse=True)
 def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """All but the first rows of a COPY go as files, in small runs; how many files each one was."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(choice, "COPY_BYTES", 50)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 100)
     monkeypatch.setattr(encoding, "RUN_BYTES", 1500)
     return written_files(monkeypatch, encoding.Encode)

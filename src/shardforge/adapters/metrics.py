@@ -105,6 +105,10 @@ class NodeCollector(Collector):
             ways.add_metric([way, "taken"], counted.taken)
             ways.add_metric([way, "declined"], counted.declined)
         yield ways
+        bulk = CounterMetricFamily("shardforge_bulk_jobs_total", "bulk work by way", labels=["kind", "way"])
+        for kind_and_way, jobs in sorted(telemetry.bulk_jobs.items()):
+            bulk.add_metric(kind_and_way, jobs)
+        yield bulk
         yield _by_reason("columnar_refused_total", "large queries of rows", telemetry.columnar_refused_for)
         yield _by_reason("plans_made_total", "misses of the plan cache", telemetry.plans_made_for)
         yield _by_reason("planning_seconds_total", "time of those misses", telemetry.planning_seconds_for)

@@ -22,8 +22,8 @@ from shardforge.rpc.calls import Method
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
-from shardforge.shard.replica.replica import Replica
-from shardforge.sql.bulk.messages import MadeFile, Packed, PagesRequest, Renumbered, RestoreRequest
+from shardforge.sql.bulk.choice import Chooser
+from shardforge.sql.bulk.messages import Packed, PagesRequest, Renumbered, RestoreRequest
 from shardforge.sql.bulk.restored_pages import Marks, new_marks, new_rows, size_of
 from shardforge.sql.bulk.sources import linked
 from shardforge.sql.bulk.workers import Work, Workers
@@ -34,10 +34,6 @@ from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History, Place, Wanted
 
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 4 << 20, small=600)
-SMALL_BYTES: Final = limits.declare(__name__, "SMALL_BYTES", 2 << 20, small=512)
-"""A smaller shard or restore takes less time in the node than a worker needs to start."""
-SMALL_BYTES_IN_PLACE: Final = 512
-"""The same limit where no process is started, as in the simulator."""
 IDLE_SECONDS: Final = 30.0
 READ_PAGE: Final = Method("backup.page", tuple[Wanted, bytes], list[Page], 15.0)
 """The answer has no page if no worker can read it there."""
@@ -82,10 +78,6 @@ class _Waiting:
             task.add_done_callback(self._closing.discard)
 
 
-def _small_bytes(workers: Workers) -> int:
-    return SMALL_BYTES_IN_PLACE if workers.in_place else SMALL_BYTES
-
-
 class FilePages:
     """Has the pages of backups read from the files of a replica: of this process's, or else of the leader's."""
 
@@ -93,6 +85,7 @@ class FilePages:
         self._coordinator = coordinator
         self._history = history
         self._workers = workers
+        self._chooser = Chooser(workers)
         self._waiting = _Waiting()
 
     def serve(self) -> None:
@@ -118,7 +111,8 @@ class FilePages:
         process = next((one for one, node in membership.roster.items() if node == shard.node != host.node), None)
         if process is None:
             return None
-        if (replica := host.find(shard.id)) is not None and replica.is_whole and self._is_small(replica):
+        replica = host.find(shard.id)
+        if replica is not None and replica.is_whole and replica.machine.size_bytes < self._chooser.threshold("backup"):
             return None
         try:
             pages = await membership.calls.to_process(process, READ_PAGE, (wanted, cursor))
@@ -126,9 +120,6 @@ class FilePages:
             log.debug("node %s has read no page of a backup: %s", shard.node, error)
             return None
         return pages[0] if pages else None
-
-    def _is_small(self, replica: Replica) -> bool:
-        return replica.machine.size_bytes < _small_bytes(self._workers)
 
     async def _read_here(self, wanted: Wanted, cursor: bytes) -> Page | None:
         try:
@@ -154,7 +145,7 @@ class FilePages:
             return None
         shard = self._coordinator.router.shard_of(place.key)
         replica = self._coordinator.client.host.find(shard.id)
-        if replica is None or not replica.is_whole or self._is_small(replica) or not self._workers.available:
+        if replica is None or not replica.is_whole or not self._chooser.choose("backup", replica.machine.size_bytes):
             return None
         work = await self._workers.take()
         if await undone_by(self._give_copy(work, shard, wanted, place), work.close):
@@ -184,6 +175,7 @@ class FileLanding:
         self._announce = announce
         self._coordinator = coordinator
         self._workers = workers
+        self._chooser = Chooser(workers)
         self._waiting = _Waiting()
         self._turn = asyncio.Lock()
         """Pages come several at a time, and share one worker."""
@@ -192,20 +184,16 @@ class FileLanding:
 
     def is_worth_files(self, size: int) -> bool:
         """Whether a backup of this many bytes may have enough rows for a worker."""
-        return size > _small_bytes(self._workers)
-
-    def takes(self, attempt: int, size: int) -> bool:
-        """Count a page of a restore, and return whether it is one for a worker. `size` is without compression."""
-        came = self._came[attempt] = self._came.get(attempt, 0) + size
-        small = _small_bytes(self._workers)
-        may_get_worker = self._turn.locked() or self._waiting.has(attempt) or self._workers.available
-        return size > small or (came > small and may_get_worker)
+        return size >= self._chooser.threshold("restore")
 
     async def store(
         self, attempt: int, plan: Plan, keys: Keys, data: bytes, check: Callable[[], Awaitable[None]]
     ) -> int:
         """Store a page, and count its rows. `check` runs under its timestamp, and raises if the restore is over."""
-        if not self.takes(attempt, size_of(data)):
+        size = size_of(data)
+        came = self._came[attempt] = self._came.get(attempt, 0) + size
+        waits = self._turn.locked() or self._waiting.has(attempt) or self.is_worth_files(size)
+        if not self._chooser.choose("restore", came, waits=waits):
             return await self._write_here(new_rows(data, keys), check)
         try:
             return await self._write(attempt, plan, keys, data, check)
@@ -263,8 +251,7 @@ class FileLanding:
         async def link() -> None:
             async with moment(self._coordinator, spans) as now:
                 await check()
-                files = await work.call("write", now.timestamp, now.boundaries, kind=list[MadeFile])
-                await now.link(work.blocking, files)
+                await now.link(work.blocking, await work.write(now.timestamp, now.boundaries))
                 await now.write(taken.large)
 
         if spans:

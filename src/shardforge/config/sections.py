@@ -346,6 +346,12 @@ class SqlConfig:
         "true or false",
         "Whether the statistics of tables are sampled and renewed in the background. ANALYZE works in any case.",
     )
+    bulk_work: str = key(
+        "auto",
+        values.choice("auto", "rows", "workers"),
+        '"auto", "rows" or "workers"',
+        "Who does loads, index builds, backups and other bulk work. auto: workers do what is large.",
+    )
     python_functions: bool = key(
         False,
         values.flag,

@@ -121,7 +121,7 @@ class Incarnation:
         directory = None if in_memory else Path(config.cluster.data_directory)
         spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
         store.coordinator.memory.spill, store.coordinator.memory.budget = spill, budget
-        workers = Workers(blocking, None if directory is None else directory / "bulk", budget)
+        workers = Workers(blocking, directory and directory / "bulk", budget, config.sql.bulk_work, telemetry.bulk_jobs)
         instance = Instance(
             live=live,
             store=store,

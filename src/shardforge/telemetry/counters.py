@@ -5,7 +5,7 @@ Units are in the names; histograms are of seconds, cumulative on export as Prome
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -121,6 +121,8 @@ class Telemetry:
     """The misses and their time, by the reason."""
     ways: dict[str, WayCount] = field(default_factory=lambda: {way: WayCount() for way in ALL})
     columnar_queries_total: int = 0
+    bulk_jobs: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Pieces of bulk work, by their kind and way."""
     columnar_refused_for: dict[str, int] = field(default_factory=dict)
     """Large queries that rows answered, by the reason."""
     transactions_committed_total: int = 0

@@ -17,7 +17,7 @@ from shardforge.backup.recovery import restore
 from shardforge.shard.leader import stored
 from shardforge.shard.state.application import Application
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.bulk import choice
 from shardforge.storage import mvcc
 from shardforge.storage.change_notes import ChangeNotes, pairs_within
 from shardforge.storage.engine import Pair
@@ -89,7 +89,7 @@ def play(event: Event, monkeypatch: pytest.MonkeyPatch) -> int:
             assert await client.rows(query.format("back")) == await client.rows(query.format("t"))
 
     monkeypatch.setattr(stored, "pairs_within", counted)
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 10)
+    monkeypatch.setattr(choice, "DDL_ROWS", 10)
     run_scene(scene)
     return sum(key[1:2] != b"s" for key, _ in looked_at)
 

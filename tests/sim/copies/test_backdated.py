@@ -15,8 +15,7 @@ from shardforge.shard.state.command import Ingest
 from shardforge.sim.clients import rows_of
 from shardforge.sim.network import RAFT
 from shardforge.sim.workloads.loads import Loads
-from shardforge.sql.copy import bulk
-from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.bulk import choice
 from shardforge.txn.bulk.ingest import Moment, moment
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, SNAPSHOT, Stage, play
 from tests.sim.mutation import mutated
@@ -26,8 +25,8 @@ pytestmark = pytest.mark.interpreted
 
 @pytest.fixture(autouse=True)
 def few_rows_go_as_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 10)
+    monkeypatch.setattr(choice, "COPY_BYTES", 50)
+    monkeypatch.setattr(choice, "DDL_ROWS", 10)
 
 
 async def beside_a_reader(s: Stage, node: int, work):

@@ -11,7 +11,7 @@ import pytest
 from shardforge.backup.standby.record import read_record
 from shardforge.sim.clients import rows_of
 from shardforge.sim.workloads.standby import leftovers
-from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.bulk import choice
 from shardforge.txn.coordinator import Transaction
 from tests.sim.standby.pair import Pair, on_a_pair, slowed
 
@@ -19,7 +19,7 @@ from tests.sim.standby.pair import Pair, on_a_pair, slowed
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["COMMIT", ""])
 def test_rows_of_unfinished_ddl_stay_until_it_ends_or_the_standby_is_promoted(end: str, monkeypatch: Any) -> None:
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 10)
+    monkeypatch.setattr(choice, "DDL_ROWS", 10)
 
     async def scene(pair: Pair) -> None:
         await pair.follow()

@@ -16,6 +16,7 @@ from shardforge.config.live import ClusterRole
 from shardforge.errors import StorageError, TransactionError
 from shardforge.shard.calls.messages import ChangeRow, OnePhaseCommit, Order, Prewrite, Stream
 from shardforge.shard.state.command import Piece
+from shardforge.sql.bulk import choice
 from shardforge.sql.catalog.sharing import reserves
 from shardforge.sql.copy import bulk
 from shardforge.sql.session.cluster import system_settings
@@ -184,7 +185,7 @@ def test_a_leaking_gate_is_noticed(scene: Scene, function: Callable[..., Any], o
 @pytest.mark.interpreted
 @pytest.mark.parametrize("is_committing", [False, True])
 def test_a_bulk_load_ends_before_the_writes_stop_or_not_at_all(is_committing: bool, monkeypatch: Any) -> None:
-    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(choice, "COPY_BYTES", 50)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 100)
     lines = "".join(f"{row}\t0\n" for row in range(60))
 

@@ -19,6 +19,7 @@ from shardforge.encoding.compression import decompressed
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage import mvcc
@@ -111,7 +112,7 @@ async def test_a_node_that_takes_no_blocks_gets_rows(monkeypatch: pytest.MonkeyP
 def test_the_node_takes_no_row_of_a_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With real files and a real worker, whose job lasts over several pages. One row is stored in pieces."""
     monkeypatch.setattr(by_workers, "PAGE_BYTES", 100_000)
-    monkeypatch.setattr(by_workers, "SMALL_BYTES", 50_000)
+    monkeypatch.setattr(choice, "BACKUP_BYTES", 50_000)
     looked_at, newest_pairs = [], mvcc.newest_pairs
     monkeypatch.setattr(
         mvcc, "newest_pairs", lambda pairs, *more: looked_at.extend(pairs) or newest_pairs(pairs, *more)

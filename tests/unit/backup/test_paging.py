@@ -13,10 +13,11 @@ import msgspec
 import pytest
 
 from shardforge.encoding.compression import decompressed
+from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
 from shardforge.sql.bulk import paging
 from shardforge.sql.bulk.messages import Packed, PagesRequest
-from shardforge.sql.bulk.workers import Process, WorkerError
+from shardforge.sql.bulk.workers import Process, call_worker
 from shardforge.storage import mvcc
 from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.engine import Pair
@@ -155,9 +156,10 @@ def test_a_worker_tells_damage_from_its_own_faults(tmp_path: Path) -> None:
     file.write_bytes(data)
     worker = Process()
     try:
-        worker.begin(PagesRequest(str(file.parent), b"v", b"w", END.cursor, b"", b"", 0, 10, 10, 1 << 20))
-        with pytest.raises(WorkerError) as raised:
-            worker.call("page", (), Packed)
+        request = PagesRequest(str(file.parent), b"v", b"w", END.cursor, b"", b"", 0, 10, 10, 1 << 20)
+        call_worker(worker, "begin", [request])
+        with pytest.raises(StorageError) as raised:
+            call_worker(worker, "page", (), Packed)
     finally:
         worker.stop()
     assert raised.value.sqlstate == "XX001"

@@ -20,6 +20,7 @@ from shardforge.ids import Timestamp
 from shardforge.node.controller.shard_map import ShardMap
 from shardforge.rpc.retry import Backoff
 from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.restored_pages import Blocks, rows_of, size_of
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage import mvcc
@@ -130,7 +131,7 @@ async def test_a_page_of_nonsense_is_refused(monkeypatch: pytest.MonkeyPatch, sm
         for statement in ("CREATE TYPE two AS (a int, b int)", TABLE, FILL, "ALTER TABLE t ADD COLUMN c two"):
             await run(session, statement)
         await creation.create(cluster, archive)
-        monkeypatch.setattr(by_workers, "SMALL_BYTES_IN_PLACE", small_bytes)
+        monkeypatch.setattr(choice, "BACKUP_BYTES_IN_MEMORY", small_bytes)
         state = await State.find(archive, None)
         catalog = [row async for rows in state.rows(recovery.CATALOG_SPANS) for row in rows]
         landing = await cluster.begin_restore("nonsense", encode(catalog), BACK)

@@ -16,6 +16,7 @@ from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.replica.replica import Replica
+from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.storage import mvcc
 from tests.asynchronous import given_by
@@ -209,7 +210,7 @@ async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: T
         for value in range(0, 100_000, 20):
             await run(session, f"INSERT INTO t SELECT generate_series({value}, {value + 19})")
 
-    monkeypatch.setattr(digests, "WORKER_BYTES", 0)
+    monkeypatch.setattr(choice, "DIGEST_BYTES", 0)
     monkeypatch.setattr(digests, "PAUSE_SECONDS_MAX", 60.0)
     monkeypatch.setattr(Workers, "take", take_late)
     monkeypatch.setattr(digests, "on_threads", AsyncMock(side_effect=AssertionError("pairs are read in the node")))
@@ -230,7 +231,7 @@ async def test_writes_do_not_wait_for_a_checkpoint_that_takes_long(three: Three,
         await written.wait()
         return await take(workers)
 
-    monkeypatch.setattr(digests, "WORKER_BYTES", 0)
+    monkeypatch.setattr(choice, "DIGEST_BYTES", 0)
     monkeypatch.setattr(digests, "PAUSE_SECONDS_MAX", 0.01)
     monkeypatch.setattr(Workers, "take", take_late)
     verifying = asyncio.create_task(verified(three, 1))

@@ -10,6 +10,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.shard.locks import key_spans
 from shardforge.shard.locks.key_spans import KeySpans
+from shardforge.sql.bulk import choice
 from shardforge.sql.copy import bulk
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.slow import slow_after
@@ -55,7 +56,7 @@ async def test_no_table_grows_with_the_rows():
 
 
 async def test_a_copy_beside_rows_leaves_only_its_first_ones_to_files(monkeypatch):
-    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(choice, "COPY_BYTES", 50)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 1000)
     lines = "".join(f"{row * 37 % 1009}\t1\t{row}\n" for row in range(1, 1001))
     async with node_with(transaction_stream_size=1, transaction_row_locks=200) as node:

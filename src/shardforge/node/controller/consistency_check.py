@@ -21,11 +21,12 @@ from msgspec.structs import asdict
 from shardforge.cluster.goal import nodes_of
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead, is_for_worker
+from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead
 from shardforge.ports import Blocking
 from shardforge.rpc.calls import NOTHING, Calls, Method, R
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
+from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.workers import Workers
 from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Snapshot
@@ -132,8 +133,8 @@ class Verification:
     # ---- a member's part -------------------------------------------------------------------------
 
     async def _prepare(self, shard: ShardId) -> None:
-        replica, workers = self._host.find(shard), self._workers()
-        if replica is not None and workers is not None and is_for_worker(replica.machine, workers):
+        replica = self._host.find(shard)
+        if replica is not None and replica.machine.size_bytes >= Chooser(self._workers()).threshold("digest"):
             await flush_ahead(replica.machine, self._blocking)
 
     async def _watch(self, wanted: Watch) -> None:
@@ -145,8 +146,7 @@ class Verification:
         def keep() -> None:
             if not kept.state.done():
                 kept.state.set_result(replica.machine.engine.snapshot())
-                workers = self._workers()
-                if workers is not None and is_for_worker(replica.machine, workers):
+                if workers := Chooser(self._workers()).choose("digest", replica.machine.size_bytes):
                     kept.in_worker = begin_in_worker(replica.machine, workers)
 
         if not replica.machine.when_applied(wanted.index, keep):

@@ -22,8 +22,6 @@ from shardforge.storage.files import off_loop
 
 STRETCH_BYTES = 1 << 20
 """The bytes that are digested at a time on a thread."""
-WORKER_BYTES = 4 << 20
-"""A thread has digested a smaller replica before a worker has begun."""
 PAUSE_SECONDS_MAX = 0.4
 """Entries wait so long at most for a checkpoint. Then they go on, and a thread digests the kept state."""
 FLUSHES_MAX = 3
@@ -53,11 +51,6 @@ async def on_threads(state: Snapshot, blocking: Blocking) -> Summary:
     while place is not None:
         place = await off_loop(blocking, partial(stretch, place), "read a shard")
     return digester.summary()
-
-
-def is_for_worker(machine: StateMachine, workers: Workers) -> bool:
-    """Whether a worker can digest a replica, and is worth it."""
-    return workers.available and machine.size_bytes >= WORKER_BYTES
 
 
 async def flush_ahead(machine: StateMachine, blocking: Blocking) -> None:

@@ -1,5 +1,6 @@
 """This package makes files for the storage engine from whole columns of rows, in worker processes.
 
+    choice    decides whether workers get a job, or the node does it row by row
     lines     cuts what a client sends in a COPY into blocks
     texts     reads a block as columns, and refuses what PostgreSQL may read otherwise; `documents` reads jsonb
     tuples    does the same for the binary format, whose fields `framing` finds
@@ -15,7 +16,7 @@
     encoding  only makes rows, which a session then writes
     workers   runs the jobs in processes, or in place
 
-The callers (`copy.bulk`, `ddl.backfill.by_workers`) give a job to a worker, and send the files that come back
+The callers (`copy.bulk`, `ddl.backfill.by_workers`) give a job to a worker, and an `adder` sends its files
 through the logs of the shards (`txn.bulk.ingest`).
 
 Invariant: with worker processes, the event loop works only for rows whose expressions need a session.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.types import oids
 
 _INTEGERS: Final = (oids.INT2, oids.INT4, oids.INT8)
@@ -20,4 +21,8 @@ WIDENED: Final = frozenset(
 """(old type, new type): to a number that holds each value of the other type as PostgreSQL converts it."""
 SPELLED: Final = frozenset((integer, text) for integer in _INTEGERS for text in (oids.NUMERIC, oids.TEXT, oids.VARCHAR))
 """To the number's digits, which is also how a numeric is stored."""
-CONVERTIBLE: Final = WIDENED | SPELLED
+
+
+def is_convertible(old: Column, new: Column) -> bool:
+    """Whether whole columns can be converted, from one type to another without a length."""
+    return (old.type_oid, new.type_oid) in WIDENED | SPELLED and old.typmod < 0 and new.typmod < 0 and not new.domain

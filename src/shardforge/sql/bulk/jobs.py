@@ -53,6 +53,8 @@ class _Job:
     def __init__(self, table: Table, indexes: Sequence[Index], folder: str, *, plain: bool) -> None:
         self._makers = [maker_of(table, index) for index in indexes]
         self._indexes = indexes
+        self._whole = True
+        """Whether the rows themselves are written."""
         self._runs = [Runs(Path(folder), f"{index.number}", plain=plain) for index in indexes]
         self._rows = 0
 
@@ -101,6 +103,14 @@ class _Job:
         found = [twice for runs, *more in each if (twice := runs.seen.twice(more)) is not None]
         return min(found, key=lambda twice: twice.second, default=None)
 
+    def entry_of(self, twice: Sequence[int], *others: Sequence[Seen]) -> tuple[bytes, bytes]:
+        """The key that the job's one index has twice, and the key of a row with it unless its run has been cleared."""
+        if self._whole:
+            return b"", b""
+        [runs] = self._runs
+        key = runs.seen.key_of(Twice(*twice), [seen for [seen] in others])
+        return key, runs.value_of(key)
+
     def close(self) -> None:
         """The job is over."""
 
@@ -128,7 +138,7 @@ class Load(_Job):
         try:
             block, count = self._lines.completed(numbers)
         except DoubtError:
-            return Progress(self._rows, full=False, left=self._lines.left(), lines=before)
+            return Progress(self._rows, full=False, done=True, left=self._lines.left(), lines=before)
         if count:
             self._take(block, count, before)
         return Progress(self._rows, self._full, done=self._final)
@@ -172,15 +182,9 @@ class Copying(_Job):
         """Take rows until the run is full, the node is asked, or a moment has passed. `answers`: to what was asked."""
         return self._steps.send(answers)
 
-    def entry_of(self, twice: Sequence[int], *others: Sequence[Seen]) -> tuple[bytes, bytes]:
-        """The key that the job's one index has twice, and the key of a row with it unless its run has been cleared."""
-        [runs] = self._runs
-        key = runs.seen.key_of(Twice(*twice), [seen for [seen] in others])
-        return key, runs.value_of(key)
-
     def entries(self) -> int:
-        """How many entries the sorted runs have had."""
-        return sum(runs.seen.count for runs in self._runs)
+        """How many keys the sorted runs of the first index have had."""
+        return self._runs[0].seen.count
 
     def _gathering(self, rows: Generator[SeenRows, None, None]) -> Generator[Progress, Any, None]:
         with closing(rows):

@@ -1,4 +1,4 @@
-"""Processes that do bulk work, so that the node's own goes on; or the same in place, for simulations and tests.
+"""Processes that do bulk work, so that the node's own goes on; or the same code in place, for a node in memory.
 
 A process is started for the first job and waits a while for the next one. It is told what to do through a pipe, a call
 at a time, and ends with the node, whose end of the pipe it reads. Who gives a job up ends its process.
@@ -11,6 +11,7 @@ import gc
 import importlib
 import logging
 import os
+import pkgutil
 import select
 import shutil
 import struct
@@ -18,10 +19,11 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Callable
-from functools import partial
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import IO, Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -30,38 +32,24 @@ from shardforge.errors import StorageError
 from shardforge.ports import Blocking
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.heap import trim
-from shardforge.sql.bulk.digesting import Digesting
-from shardforge.sql.bulk.messages import (
-    CheckRequest,
-    ColumnsRequest,
-    DigestRequest,
-    EncodeRequest,
-    LoadRequest,
-    PagesRequest,
-    Request,
-    RestoreRequest,
-)
-from shardforge.storage.damage import DamageError
-from shardforge.storage.files import NoSpaceError, failure
-
-if TYPE_CHECKING:
-    from shardforge.sql.bulk.backups import Restoring
-    from shardforge.sql.bulk.checking import Checking
-    from shardforge.sql.bulk.columns import Columns
-    from shardforge.sql.bulk.encoding import Encode
-    from shardforge.sql.bulk.jobs import Copying, Load
-    from shardforge.sql.bulk.paging import Paging
-
-T = TypeVar("T")
+from shardforge.sql.bulk import messages
+from shardforge.sql.bulk.messages import MadeFile, Request
+from shardforge.storage.files import failure
 
 IDLE_SECONDS: Final = 60.0
 TRIM_SECONDS: Final = 1.0
 """After so long without a job, a process gives back the memory that it has freed."""
-CORES: Final = max(2, core_count())
-WORKERS_MAX: Final = 2 * CORES
-"""Jobs beyond that are refused, and done row by row."""
-WORKER_BYTES: Final = 192 << 20
-"""The memory that is reserved for each process."""
+_JOBS: Final = {
+    messages.LoadRequest: "jobs:Load",
+    messages.EncodeRequest: "encoding:Encode",
+    messages.CopyRequest: "jobs:Copying",
+    messages.CheckRequest: "checking:Checking",
+    messages.ColumnsRequest: "columns:Columns",
+    messages.PagesRequest: "paging:Paging",
+    messages.RestoreRequest: "backups:Restoring",
+    messages.DigestRequest: "digesting:Digesting",
+}
+"""A job's module is imported when it is needed, because numpy and pyarrow take longer to load than a small job."""
 _COMMAND: Final = "from shardforge.sql.bulk.workers import serve; serve()"
 _MEMORY: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
@@ -75,94 +63,92 @@ _LENGTH: Final = struct.Struct("<I")
 log = logging.getLogger("shardforge.bulk")
 
 
-class WorkerError(StorageError):
-    """A worker ended, or could not do what it was told."""
-
-
 class Worker(Protocol):
-    """Does one job at a time. Both calls block."""
+    """Does one job at a time."""
 
-    def begin(self, request: Request) -> None:
-        """Take a job."""
+    def ask(self, message: bytes) -> bytes:
+        """Block until the worker has answered a message. The answer is empty if the worker has died."""
         ...
 
-    def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
-        """The result of a method of the job, which is of type `kind`. Raises: WorkerError."""
-        ...
-
-    def end(self) -> None:
-        """The job is over."""
-        ...
-
-    def stop(self) -> None:
-        """End at once."""
-        ...
+    def is_alive(self) -> bool: ...
+    def stop(self) -> None: ...
 
 
-def _job_of(request: Request) -> Load | Encode | Copying | Checking | Columns | Paging | Restoring | Digesting:
-    if isinstance(request, PagesRequest):
-        from shardforge.sql.bulk.paging import Paging
+def call_worker(worker: Worker, method: str, arguments: Sequence[Any] = (), kind: Any = None) -> Any:
+    """Block until a method of the worker's job has returned a result of type `kind`. Raises: StorageError."""
+    answer = memoryview(worker.ask(msgspec.msgpack.encode((method, arguments))))
+    if not answer:
+        raise StorageError("a process for bulk work has ended", "58000")
+    if answer[:1] != b"+":
+        raise StorageError(*msgspec.msgpack.decode(answer[1:]))
+    return msgspec.msgpack.decode(answer[1:], type=kind)
 
-        return Paging(request)
-    if isinstance(request, RestoreRequest):
-        from shardforge.sql.bulk.backups import Restoring
 
-        return Restoring(request)
-    from shardforge.sql.bulk.checking import Checking  # loads numpy and pyarrow
-    from shardforge.sql.bulk.columns import Columns
-    from shardforge.sql.bulk.encoding import Encode
-    from shardforge.sql.bulk.jobs import Copying, Load
+def _reported(error: Exception) -> StorageError:
+    """Tell a fault of the disk, which the node may work around, from a bug of the job."""
+    if isinstance(error, StorageError):
+        return error
+    if "No space left" in str(error):  # RocksDB gives no number
+        return StorageError("could not write a file: No space left on device", "53100")
+    if isinstance(error, OSError) and error.errno:
+        return failure(error, "write a file")
+    log.error("bulk work failed", exc_info=error)
+    return StorageError(f"bulk work failed: {type(error).__name__}: {error}", "XX000")
 
-    if isinstance(request, LoadRequest):
-        return Load(request)
-    if isinstance(request, CheckRequest):
-        return Checking(request)
-    if isinstance(request, DigestRequest):
-        return Digesting(request)
-    if isinstance(request, ColumnsRequest):
-        return Columns(request)
-    return Encode(request) if isinstance(request, EncodeRequest) else Copying(request)
+
+@cache
+def _requests() -> msgspec.msgpack.Decoder[tuple[str, tuple[Request]]]:
+    return msgspec.msgpack.Decoder(tuple[str, tuple[Request]])
 
 
 class InPlace:
-    """Works in this process."""
+    """Works in this process, which is a worker's own or the node's."""
 
     def __init__(self) -> None:
-        self._job: Any = None
+        self.job: Any = None
         self._calling = threading.Lock()
         self._stopped = False
 
-    @property
-    def has_job(self) -> bool:
-        """Whether a job has begun and not ended."""
-        return self._job is not None
-
-    def begin(self, request: Request) -> None:
-        """Make the job in this process."""
-        self._job = _job_of(request)
-
-    def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
-        """Call a method of the job directly."""
-        del kind
+    def ask(self, message: bytes) -> bytes:
+        """Answer with the result of a call, or with its error."""
         try:
             with self._calling:
-                return getattr(self._job, method)(*arguments)
+                return b"" if self._stopped else b"+" + msgspec.msgpack.encode(self._result(message))
+        except Exception as error:  # noqa: BLE001 - the node is told
+            reported = _reported(error)
+            return b"-" + msgspec.msgpack.encode((reported.message, reported.sqlstate))
         finally:
             if self._stopped:
                 self.stop()
 
-    def end(self) -> None:
-        """Close the job, if there is one."""
-        if self._job is not None:
-            self._job.close()
-            self._job = None
+    def _result(self, message: bytes) -> Any:
+        method, arguments = msgspec.msgpack.decode(message)
+        if method == "warm":
+            importlib.import_module("shardforge.sql.bulk.columns")
+        elif method == "begin":
+            _, [request] = _requests().decode(message)
+            self.job = pkgutil.resolve_name(f"shardforge.sql.bulk.{_JOBS[type(request)]}")(request)
+        elif method == "end":
+            self._end()
+        else:
+            return getattr(self.job, method)(*arguments)
+        return None
+
+    def _end(self) -> None:
+        job, self.job = self.job, None
+        if job is not None:
+            job.close()
+
+    def is_alive(self) -> bool:
+        """Whether it has not been stopped."""
+        return not self._stopped
 
     def stop(self) -> None:
         """Close the job. No thread can be stopped, so a call that is under way does that at its end."""
         self._stopped = True
         if self._calling.acquire(blocking=False):
             try:
-                self.end()
+                self._end()
             finally:
                 self._calling.release()
 
@@ -180,36 +166,20 @@ class Process:
             start_new_session=True,  # an interrupt from the keyboard is for the node
         )
 
-    def begin(self, request: Request) -> None:
-        """Give the process a job."""
-        self._ask("begin", (request,))
-
-    def call(self, method: str, arguments: tuple[Any, ...], kind: Any) -> Any:
-        """Have the process call a method of its job, and decode the result as `kind`. Raises WorkerError."""
-        return msgspec.msgpack.decode(self._ask(method, arguments), type=kind)
-
-    def end(self) -> None:
-        """Tell the process that its job is over."""
-        self._ask("end", ())
-
-    def _ask(self, method: str, arguments: tuple[Any, ...]) -> memoryview:
+    def ask(self, message: bytes) -> bytes:
+        """Send a message through one pipe, and read the answer from the other."""
         out, back = self._process.stdin, self._process.stdout
         assert out is not None, "a pipe"
         assert back is not None, "a pipe"
         try:
-            _write(out, msgspec.msgpack.encode((method, arguments)))
-            answer = _read(back)
+            _write(out, message)
+            return _read(back)
         except OSError:
-            answer = b""
-        if not answer:
-            raise WorkerError("a process for bulk work has ended", "58000")
-        if answer[:1] != b"+":
-            reason = answer[1:].decode(errors="replace")
-            if "No space left" in reason:
-                raise NoSpaceError("could not write a file: No space left on device", detail=reason)
-            is_damage = reason.startswith(f"{DamageError.__name__}:")
-            raise WorkerError(f"bulk work failed: {reason}", DamageError.default_sqlstate if is_damage else "XX000")
-        return memoryview(answer)[1:]
+            return b""
+
+    def is_alive(self) -> bool:
+        """Whether the process runs."""
+        return self._process.poll() is None
 
     def stop(self) -> None:
         """Kill the process, and close its pipes."""
@@ -230,9 +200,11 @@ def _write(pipe: IO[bytes], data: bytes) -> None:
 
 
 def _read(pipe: IO[bytes]) -> bytes:
-    """One message; b"" at the end."""
+    """One message; b"" if the pipe ends before it or amid it."""
     head = pipe.read(_LENGTH.size)
-    return pipe.read(_LENGTH.unpack(head)[0]) if len(head) == _LENGTH.size else b""
+    size = _LENGTH.unpack(head)[0] if len(head) == _LENGTH.size else 0
+    message = pipe.read(size)
+    return message if len(message) == size else b""
 
 
 class _NoPandas:
@@ -249,32 +221,27 @@ def serve() -> None:
     gc.disable()  # nothing here has cycles, and millions of small objects are looked at for them
     sys.meta_path.insert(0, _NoPandas())
     importlib.import_module("shardforge.storage.sst.long_scans")  # while the node prepares the first job
-    requests = msgspec.msgpack.Decoder(tuple[str, tuple[Request]])
-    calls = msgspec.msgpack.Decoder(tuple[str, tuple[Any, ...]])
     source, target = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # whatever a library prints goes to the log
-    worker, is_new = InPlace(), True
+    worker = InPlace()
     while message := _read(source):
-        try:
-            method, arguments = calls.decode(message)
-            if is_new and method == "end":  # it is only being warmed. A backup needs a fifth of these modules
-                importlib.import_module("shardforge.sql.bulk.jobs")
-            is_new = False
-            if method == "begin":
-                worker.end()
-                worker.begin(requests.decode(message)[1][0])
-                found = None
-            elif method == "end":
-                found = worker.end()  # type: ignore[func-returns-value]
-            else:
-                found = worker.call(method, arguments, None)
-            answer = b"+" + msgspec.msgpack.encode(found)
-        except Exception as error:  # noqa: BLE001 - the node is told
-            answer = b"-" + f"{type(error).__name__}: {error}".encode()
-        _write(target, answer)
+        _write(target, worker.ask(message))
         # It may wait for a minute, while the node needs the memory. A job that follows at once needs it again.
-        if not worker.has_job and not select.select([source], [], [], TRIM_SECONDS)[0]:
+        if worker.job is None and not select.select([source], [], [], TRIM_SECONDS)[0]:
             trim()
+
+
+class Launcher(NamedTuple):
+    """Where a node's workers come from."""
+
+    start: Callable[[], Worker]
+    cores: int = 2
+    """One statement may have this many workers, and the node twice as many."""
+    worker_bytes: int = 0
+    """The memory that is reserved for each."""
+
+
+PROCESSES: Final = Launcher(Process, max(2, core_count()), 192 << 20)
 
 
 class Work:
@@ -282,7 +249,7 @@ class Work:
 
     def __init__(self, workers: Workers, worker: Worker, folder: Path) -> None:
         self.folder = folder
-        self.plain = workers.in_place
+        self.plain = workers.in_memory
         self.blocking = workers.blocking
         self._workers = workers
         self._worker: Worker | None = worker
@@ -295,24 +262,25 @@ class Work:
         return self.folder / f"{kind}.{self._paths}"
 
     async def call(self, method: str, *arguments: Any, kind: Any = None) -> Any:
-        """The result of a method of the job. Raises: WorkerError."""
+        """The result of a method of the job. Raises: StorageError."""
         if self._worker is None:  # the commit of a load goes on for a moment when its session has given it up
-            raise WorkerError("the load was given up before its files were written", "58000")
-        return await self._run(partial(self._worker.call, method, arguments, kind))
-
-    async def begin(self, request: Request) -> None:
-        """Say what is to be done. Raises: WorkerError."""
-        assert self._worker is not None, "the job is not over"
-        await self._run(partial(self._worker.begin, request))
-
-    async def _run(self, call: Callable[[], T]) -> T:
+            raise StorageError("the load was given up before its files were written", "58000")
         self._busy = True
         try:
-            found = await self._workers.blocking.run(call)
+            found = await self.blocking.run(partial(call_worker, self._worker, method, arguments, kind))
         except OSError as error:
             raise failure(error, "write a file") from error
         self._busy = False
         return found
+
+    async def begin(self, request: Request) -> None:
+        """Say what is to be done."""
+        await self.call("begin", request)
+
+    async def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
+        """Have the job's sorted keys written as versions of a timestamp. No file lies across a boundary."""
+        files: list[MadeFile] = await self.call("write", timestamp, boundaries, kind=list[MadeFile])
+        return files
 
     async def __aenter__(self) -> Work:
         return self
@@ -328,12 +296,26 @@ class Work:
 
 
 class Workers:
-    """The workers of a node."""
+    """The workers of a node. `choice` decides which jobs they get."""
 
-    def __init__(self, blocking: Blocking, folder: Path | None, budget: Budget) -> None:
-        """`folder`: where files are made; None: work in place, and make them for engines in memory."""
+    def __init__(
+        self,
+        blocking: Blocking,
+        folder: Path | None,
+        budget: Budget,
+        setting: str,
+        counts: Counter[tuple[str, str]],
+        launcher: Launcher | None = None,
+    ) -> None:
+        """Files are made in `folder`. Without one, they are for engines in memory, and no process is started.
+
+        `setting` is the node's `bulk_work`, and `counts` has its jobs by kind and way.
+        """
         self.blocking = blocking
-        self.in_place = folder is None
+        self.in_memory = folder is None
+        self.setting = setting
+        self.counts = counts
+        self._launcher = launcher or (Launcher(InPlace) if folder is None else PROCESSES)
         self._folder = folder
         self._budget = budget
         self._cleared = False
@@ -342,21 +324,17 @@ class Workers:
         """The workers that wait for a job, each with the timer that ends it."""
         self._count = 0
         self._warming = asyncio.Lock()
-        self._forgone = 0
-        """The rows of the jobs that were not worth a start, since a pause of `IDLE_SECONDS`."""
-        self._forgone_at = 0.0
 
     @property
     def memory(self) -> int:
         """The bytes that are reserved for the processes."""
-        return 0 if self.in_place else (self._count + len(self._idle)) * WORKER_BYTES
+        return (self._count + len(self._idle)) * self._launcher.worker_bytes
 
     @property
     def _most(self) -> int:
         """How many there is room for. One may always work: row by row, a load would need more memory than it."""
-        if self.in_place:
-            return WORKERS_MAX
-        return min(max((self.memory + self._budget.free) // WORKER_BYTES, 1), WORKERS_MAX)
+        _, cores, each = self._launcher
+        return min(max((self.memory + self._budget.free) // each, 1), 2 * cores) if each else 2 * cores
 
     @property
     def available(self) -> bool:
@@ -365,33 +343,15 @@ class Workers:
 
     @property
     def spare(self) -> int:
-        """How many one statement may have now: others find some too. In place it is the same on every machine."""
-        return min(2 if self.in_place else CORES, max(self._most - self._count + 1, 0) // 2)
-
-    @property
-    def is_warm(self) -> bool:
-        """Whether a worker waits for a job."""
-        return bool(self._idle)
-
-    def is_worth(self, rows: int, start_rows: int) -> bool:
-        """Whether a worker should do a job of so many rows, if its start costs as much as `start_rows` without one.
-
-        Small jobs add up. So a restore of many small tables gets a worker too, and one statement alone does not.
-        """
-        now = asyncio.get_running_loop().time()
-        self._forgone = rows + (self._forgone if now - self._forgone_at < IDLE_SECONDS else 0)
-        self._forgone_at = now
-        if not self.is_warm and self._forgone < start_rows:
-            return False
-        self._forgone = 0
-        return True
+        """How many one statement may have now, so that others find some too."""
+        return min(self._launcher.cores, max((self._most - self._count + 1) // 2, 1))
 
     async def take(self) -> Work:
         """A worker, and a folder for its files."""
         self._count += 1
         try:
             folder = await self.blocking.run(self._new_folder)
-            worker = self._woken() if self._idle else await self.blocking.run(self._started)
+            worker = self._woken() or await self.blocking.run(self._launcher.start)
         except BaseException as error:
             self._count -= 1
             if isinstance(error, OSError):
@@ -402,17 +362,19 @@ class Workers:
     async def warm(self) -> None:
         """Return when a worker has loaded its libraries, for a job that is to come."""
         async with self._warming:
-            if self.available and not self._idle and not self._count:
-                await (await self.take()).close()
+            if not self._idle and not self._count:
+                async with await self.take() as work:
+                    await work.call("warm")
 
-    def _woken(self) -> Worker:
-        """Take the worker that has worked last, so that those that are too many end."""
-        worker, timer = self._idle.popitem()
-        timer.cancel()
-        return worker
-
-    def _started(self) -> Worker:
-        return InPlace() if self.in_place else Process()
+    def _woken(self) -> Worker | None:
+        """Take the living worker that has worked last, so that those that are too many end."""
+        while self._idle:
+            worker, timer = self._idle.popitem()
+            timer.cancel()
+            if worker.is_alive():
+                return worker
+            worker.stop()
+        return None
 
     def _new_folder(self) -> Path:
         if self._folder is None:
@@ -429,7 +391,7 @@ class Workers:
 
         def clean() -> None:
             try:
-                worker.end() if usable else worker.stop()
+                call_worker(worker, "end") if usable else worker.stop()
             finally:
                 shutil.rmtree(folder, ignore_errors=True)
 
@@ -437,7 +399,7 @@ class Workers:
             await self.blocking.run(clean)
             if usable:
                 self._idle[worker] = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._end_idle, worker)
-        except (WorkerError, OSError) as error:
+        except (StorageError, OSError) as error:
             log.info("%s", error)
             worker.stop()
         finally:
@@ -450,5 +412,5 @@ class Workers:
 
     def close(self) -> None:
         """End all that wait."""
-        while self._idle:
-            self._woken().stop()
+        while worker := self._woken():
+            worker.stop()

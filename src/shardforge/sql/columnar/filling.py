@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import finished
+from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
 from shardforge.sql.bulk.sources import engine_copies, estimated_rows
 from shardforge.sql.bulk.workers import Work, Workers
@@ -32,8 +33,6 @@ from shardforge.txn.coordinator import Coordinator
 if TYPE_CHECKING:
     import pyarrow as pa
 
-WORKER_ROWS = limits.declare(__name__, "WORKER_ROWS", 50_000, small=1)
-"""The node reads fewer rows sooner than a worker has begun."""
 BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 60_000, small=50)
 BLOCK_BYTES: Final = 32 << 20
 """This many rows or bytes that the node has read go into DuckDB at once."""
@@ -57,8 +56,10 @@ class ForeignRowsError(NotCopiedError):
 
 
 async def is_for_worker(coordinator: Coordinator, workers: Workers, table: Table) -> bool:
-    """Whether a worker can read a table, and is worth it."""
-    return workers.available and (await estimated_rows(coordinator, table, enough=WORKER_ROWS) or 0) >= WORKER_ROWS
+    """Whether a worker is to read a table."""
+    chooser = Chooser(workers)
+    rows = await estimated_rows(coordinator, table, enough=chooser.threshold("columns"))
+    return chooser.choose("columns", rows or 0) is not None
 
 
 class Filling:
@@ -79,12 +80,10 @@ class Filling:
     async def by_worker(self, work: Work, since: Timestamp) -> Filled:
         """`since`: up to when the table's rows have fingerprints; 0 makes it anew.
 
-        Raises as `by_node`, and NotCopiedError, WorkerError.
+        Raises as `by_node`, and NotCopiedError, StorageError.
         """
         table, spans = self._copy.table, tuple(self._space.whole())
         copies = await engine_copies(self._coordinator, table, spans, self._at, work)
-        if copies is None:
-            raise NotCopiedError("shards that have moved")
         columns = tuple(self._copy.columns)
         await work.begin(ColumnsRequest(copies, table, columns, spans, since, self._at, str(work.folder)))
         return await self._fill(self._read_by(work, since), self._at)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -23,10 +23,21 @@ from msgspec.structs import replace
 from shardforge import limits
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.scheduler import sliced
+from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import each, preemptible
+from shardforge.sql.bulk import choice
+from shardforge.sql.bulk.adder import Adder, DuplicateKeyError
 from shardforge.sql.bulk.framing import frames, tuple_at
-from shardforge.sql.bulk.messages import LoadRequest, NoSessionError, Progress, Sent, TextFormat, Twice, settings_of
+from shardforge.sql.bulk.messages import (
+    EncodeRequest,
+    LoadRequest,
+    NoSessionError,
+    Progress,
+    Sent,
+    TextFormat,
+    settings_of,
+)
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Enum, Table
@@ -51,8 +62,6 @@ from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.telemetry.usage import Usage
 from shardforge.txn.coordinator import Isolation
 
-HELD_BYTES: Final = limits.declare(__name__, "HELD_BYTES", 1 << 20, small=20)
-"""A COPY of fewer bytes goes row by row: about as long as a worker takes to start."""
 BLOCK_BYTES: Final = limits.declare(__name__, "BLOCK_BYTES", 4 << 20, small=100)
 """The size of the blocks that go to the worker."""
 TUPLE_BYTES_MAX: Final = 16 << 20
@@ -117,7 +126,8 @@ class BulkCopyIn:
         self._again = again
         self._held: list[bytes] = []
         self._size = 0
-        self._limit = HELD_BYTES
+        self._limit = choice.COPY_BYTES
+        """What is held is passed on when the stream has reached this size."""
         self._load: _Load | EncodedRows | None = None
         self._step: asyncio.Task[None] | None = None
 
@@ -141,7 +151,7 @@ class BulkCopyIn:
 
     async def finish(self) -> str:
         """Store what is left."""
-        if self._load is not None:
+        if self._rows is None:
             await self._pass_on(final=True)
         await self._await_worker()
         if self._rows is None and isinstance(self._load, _Load):
@@ -166,18 +176,41 @@ class BulkCopyIn:
         """Give what is held to the worker, which works on it while more comes."""
         await self._await_worker()
         if self._rows is None and self._load is None:
-            form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
-            if form is not None:
-                self._use(self._into._replace(form=form))
-                self._load = await _begun(self._session, self._into, self._by_rows)
-            self._limit = BLOCK_BYTES
+            self._load = await self._begin(exact=self._size >= self._session.bulk.threshold("copy") and self._settle())
+        self._limit = self._size + BLOCK_BYTES
         if self._load is None or self._rows is not None:
             await self._row_by_row()
             return
-        data, self._held, self._size = b"".join(self._held), [], 0
+        data, self._held = b"".join(self._held), []
         if self.binary:
             data = self._whole_tuples(data, final=final)
         self._step = asyncio.create_task(preemptible(self._take(self._load, data, final=final)), name="COPY")
+
+    def _settle(self) -> bool:
+        """Complete the format from the beginning of the stream. False: that is one which no worker reads."""
+        form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
+        if form is not None:
+            self._use(self._into._replace(form=form))
+        return form is not None
+
+    async def _begin(self, lines: int = 0, *, exact: bool = True) -> _Load | EncodedRows | None:
+        """Have a worker read the stream from a line on. None: the rows go one by one."""
+        session, into, rows = self._session, self._into, self._by_rows
+        as_files = exact and self._load is None and await _takes_files(session, into)
+        defaults = await defaults_of(session, rows) if exact else None
+        workers = session.bulk.choose("copy", self._size, exact=defaults is not None)
+        if workers is None or defaults is None:
+            return None
+        ddl, old, new = Ddl(SessionDdl(session)), into.table, into.table
+        if as_files:
+            new = replace(old, storage_id=await ddl.new_oid(), epoch=old.epoch + 1, version=old.version + 1)
+        sent = _sent(session, into._replace(table=new), defaults, header=into.form.header and not lines)
+        work = await workers.take()
+        request = (LoadRequest if as_files else EncodeRequest)(sent, str(work.folder), work.plain)
+        await undone_by(work.begin(request), work.close)
+        if as_files:
+            return _Load(ddl, work, old, new, defaults, session.instance.usage)
+        return EncodedRows(ddl.store.row_numbers, work, sent, defaults, rows, lines, unread=_is_unread(session, into))
 
     def _without_header(self) -> CopyFormat | None:
         """Take the usual header from what is held, and return the format of the rest. None: it has another one."""
@@ -223,8 +256,8 @@ class BulkCopyIn:
                 self._held.insert(0, left)
                 await self._row_by_row()
             return
-        if load.twice is not None:
-            await self._blame(load, load.twice)
+        if load.twice:
+            await self._blame(load)
         if left is None:
             return
         if load.rows and not await load.finish():
@@ -235,7 +268,7 @@ class BulkCopyIn:
             self._use((await self._again())._replace(form=self._into.form))
         self._by_rows.go_on(load.lines, load.rows)
         await load.close()
-        self._load = encoded = await _encoded(self._session, self._into, self._by_rows, lines=load.lines)
+        self._load = encoded = await self._begin(load.lines)
         if encoded is None:
             self._held.insert(0, left)
             await self._row_by_row()
@@ -250,10 +283,10 @@ class BulkCopyIn:
             await self._by_rows.feed(data)
         await self._row_by_row()
 
-    async def _blame(self, load: _Load, twice: Twice) -> None:
+    async def _blame(self, load: _Load) -> None:
         """Insert two rows with one key: the second one is the error."""
         load.defaults.give_back_all()  # or a sequence might end first
-        for row in twice:
+        for row in load.twice:
             line, number = await load.line_of(row, self._into)
             self._by_rows.go_on(number, row)
             await self._by_rows.feed(line)
@@ -271,10 +304,12 @@ class _Load:
         self._old, self._new = old, new
         self.defaults = defaults
         self._writer = BulkWriter(ddl, codec.Dropped(new))
+        self._adder = Adder(work, self._writer.ingest)
         self.rows = 0
         self.lines = 0
         """Lines of the stream before those that are left."""
-        self.twice: Twice | None = None
+        self.twice: Sequence[int] = ()
+        """The numbers of two rows with one key."""
 
     async def take(self, data: bytes, *, final: bool) -> bytes | None:
         """Store rows. What is returned is left for somebody else, with all that follows."""
@@ -283,16 +318,14 @@ class _Load:
         left = found.left or None
         if left:
             self.defaults.give_back_last()
-        if found.full or ((found.done or left) and found.rows):
-            self.twice = await self._writer.link(self._work)
-        if self.twice is None and (found.done or left) and found.rows:
-            self.twice = await self._twice()
+        try:
+            await self._adder.add(found)
+            if found.done:
+                await self._adder.finish()
+        except DuplicateKeyError as error:
+            self.twice = error.rows
         self.rows, self.lines = found.rows, found.lines
         return left
-
-    async def _twice(self) -> Twice | None:
-        found: Twice | None = await self._work.call("twice", kind=Twice | None)
-        return found
 
     async def line_of(self, row: int, into: Insertion) -> tuple[bytes, int]:
         """The line or tuple of a row, and how many are before it."""
@@ -363,29 +396,15 @@ def _is_private(ddl: Ddl, table: Table) -> bool:
     return known is None or known.storage_id != table.storage_id
 
 
-async def _begun(session: SessionState, into: Insertion, rows: CopyIn) -> _Load | EncodedRows | None:
-    """A load into the table; None where rows have to go one by one."""
-    table, workers = into.table, session.instance.workers
+async def _takes_files(session: SessionState, into: Insertion) -> bool:
+    """Whether the rows can go into new storage, which then replaces the table's."""
     ddl = Ddl(SessionDdl(session))
-    if (
-        not _allows(session, COPY_AS_FILES, into)
-        or ddl.transaction.isolation is not Isolation.READ_COMMITTED
-        or (session.in_block and not _is_private(ddl, table))
-        or await has_rows(ddl, table)
-    ):
-        return await _encoded(session, into, rows)
-    defaults = await defaults_of(session, rows)
-    if workers is None or not workers.available or defaults is None:
-        return None
-    new = replace(table, storage_id=await ddl.new_oid(), epoch=table.epoch + 1, version=table.version + 1)
-    sent = _sent(session, into._replace(table=new), defaults, header=into.form.header)
-    work = await workers.take()
-    try:
-        await work.begin(LoadRequest(sent, str(work.folder), work.plain))
-    except BaseException:
-        await work.close()
-        raise
-    return _Load(ddl, work, table, new, defaults, session.instance.usage)
+    return (
+        _allows(session, COPY_AS_FILES, into)
+        and ddl.transaction.isolation is Isolation.READ_COMMITTED
+        and (not session.in_block or _is_private(ddl, into.table))
+        and not await has_rows(ddl, into.table)
+    )
 
 
 def _is_unread(session: SessionState, into: Insertion) -> bool:
@@ -399,17 +418,6 @@ def _is_unread(session: SessionState, into: Insertion) -> bool:
         and transaction.isolation is Isolation.READ_COMMITTED
         and not transaction.has_written
         and _allows(session, COPY_UNREAD, into)
-    )
-
-
-async def _encoded(session: SessionState, into: Insertion, rows: CopyIn, lines: int = 0) -> EncodedRows | None:
-    """Rows of whatever table, from a line on; None where they have to go one by one."""
-    workers, defaults = session.instance.workers, await defaults_of(session, rows)
-    if workers is None or not workers.available or defaults is None:
-        return None
-    sent = _sent(session, into, defaults, header=into.form.header and not lines)
-    return await EncodedRows.begun(
-        session.instance.catalog.row_numbers, workers, sent, defaults, rows, lines, unread=_is_unread(session, into)
     )
 
 

@@ -10,13 +10,11 @@ The worker keeps the rows, and makes files of them when the transaction commits 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
-from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
-from shardforge.sql.bulk.messages import Encoded, EncodeRequest, MadeFile, Reading, Sent
-from shardforge.sql.bulk.workers import Work, Workers
+from shardforge.sql.bulk.messages import Encoded, Reading, Sent
+from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
@@ -55,30 +53,9 @@ class EncodedRows:
         self._begun = False
         self.kept = False
         """Whether the worker has rows for the transaction's commit."""
-        self._source = Source(self._write_files, work.blocking)
+        self._source = Source(work.write, work.blocking)
         self._writing: asyncio.Task[None] | None = None
         self._ended = False
-
-    @classmethod
-    async def begun(
-        cls,
-        row_numbers: RowNumbers,
-        workers: Workers,
-        sent: Sent,
-        defaults: Defaults,
-        rows: CopyIn,
-        lines: int,
-        *,
-        unread: bool,
-    ) -> EncodedRows:
-        """Take a worker, and prepare it for this COPY."""
-        work = await workers.take()
-        try:
-            await work.begin(EncodeRequest(sent, str(work.folder), work.plain))
-        except BaseException:
-            await work.close()
-            raise
-        return cls(row_numbers, work, sent, defaults, rows, lines, unread=unread)
 
     @property
     def rows(self) -> int:
@@ -126,10 +103,6 @@ class EncodedRows:
     async def _write(self, encoded: Encoded) -> None:
         self._into.go_on(self._lines + encoded.line, self._into.rows)
         await preemptible(self._into.insert(encoded, self._source))
-
-    async def _write_files(self, timestamp: Timestamp, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        found: list[MadeFile] = await self._work.call("write", timestamp, list(boundaries), kind=list[MadeFile])
-        return found
 
     async def stored(self) -> None:
         """Wait until the previous block is stored, and raise its error if it has one."""

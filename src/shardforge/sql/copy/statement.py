@@ -258,6 +258,7 @@ async def _copy_in(session: SessionState, node: Node, prepared: Prepared) -> tup
 
 def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insertion) -> CopyInStream:
     if "whereClause" in node or not bulk.fits(session, into):
+        session.bulk.choose("copy", exact=False)
         wanted = into.form.on_error
         return CopyIn(into, None if wanted is None else SkippedRows(wanted, partial(session.notice, "NOTICE", "00000")))
 

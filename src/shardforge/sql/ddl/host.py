@@ -20,6 +20,7 @@ from shardforge.txn.coordinator import Transaction
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from shardforge.sql.bulk.choice import Chooser
     from shardforge.sql.bulk.workers import Workers
     from shardforge.sql.statistics.renewal import Renewer
 
@@ -52,6 +53,8 @@ class DdlContext(Protocol):
         """The workers for bulk work."""
         ...
 
+    @property
+    def bulk(self) -> Chooser: ...
     @property
     def renewer(self) -> Renewer | None: ...
     @property

@@ -10,6 +10,7 @@ from typing import Any
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.scheduler.yielding import wait_here
+from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.sequences import SequenceState
@@ -93,6 +94,7 @@ class SessionState(Process):
         self._known_names: Names | None = None
         self.stale = StaleReading(instance, settings, self._current_catalog) if instance.is_stale else None
         """Its stale reads, if its instance is for those."""
+        self.bulk = Chooser(instance.workers, settings.bulk_work)
         self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
         self._gaps = GapNotices(instance, self._viewer, self._current_catalog, self.notice)

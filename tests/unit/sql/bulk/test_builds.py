@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.bulk import jobs, stored
+from shardforge.sql.bulk import choice, jobs, stored
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.ddl.backfill import by_rows, by_workers, checks, questions
 from shardforge.sql.ddl.indexes import concurrently
@@ -81,7 +81,7 @@ async def filled(rows: int = ROWS) -> AsyncIterator[Session]:
 
 
 def use_workers(monkeypatch: pytest.MonkeyPatch, wanted: bool) -> None:
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 1 if wanted else 1 << 30)
+    monkeypatch.setattr(choice, "DDL_ROWS", 1 if wanted else 1 << 30)
 
 
 async def entries(session: Session) -> list[tuple[bytes, bytes]]:

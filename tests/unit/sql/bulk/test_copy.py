@@ -12,7 +12,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.sql.bulk import jobs, lines, stored
+from shardforge.sql.bulk import choice, jobs, lines, stored
 from shardforge.sql.bulk.received import ReceivedLines
 from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.copy import bulk
@@ -25,11 +25,11 @@ from tests.inprocess import failure, run, running_node, session_of
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Files for few rows, in runs of a few hundred; what workers were asked to do."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(jobs, "RUN_BYTES", 20_000)
     monkeypatch.setattr(stored, "BLOCK_ROWS", 200)
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 100)
+    monkeypatch.setattr(choice, "DDL_ROWS", 100)
     done: list[str] = []
     for job in (jobs.Load, jobs.Copying):
         write = job.write
@@ -306,13 +306,13 @@ async def test_others_see_how_far_a_copy_and_an_index_are(monkeypatch: pytest.Mo
         await session.finish_implicit()
         assert await run(other, shown) == []
         seen: list[Any] = []
-        link = BulkWriter.link
+        ingest = BulkWriter.ingest
 
-        async def watched(self: BulkWriter, work: Any) -> Any:
+        async def watched(*arguments: Any) -> None:
             seen.extend(await run(other, "SELECT command, tuples_done FROM pg_stat_progress_create_index"))
-            return await link(self, work)
+            await ingest(*arguments)
 
-        monkeypatch.setattr(BulkWriter, "link", watched)
+        monkeypatch.setattr(BulkWriter, "ingest", watched)
         await run(session, "CREATE INDEX ON t (c)")
         assert seen[0][0] == "CREATE INDEX"
         assert seen[-1][1] == ROWS + 1
@@ -396,7 +396,7 @@ async def test_any_stream_gives_the_rows_or_the_error_that_it_gives_row_by_row(
             command = f"COPY t FROM STDIN (FORMAT {form}, HEADER {pick.random() < 0.5})"
             data, filled, results = odd_stream(pick, delimiter), pick.random() < 0.5, []
             for held in (50, 1 << 20):
-                monkeypatch.setattr(bulk, "HELD_BYTES", held)
+                monkeypatch.setattr(choice, "COPY_BYTES", held)
                 results.append(await result_of(session, command, data, filled=filled))
             assert results[0] == results[1], (seed, command, data)
 

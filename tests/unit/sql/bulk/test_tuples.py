@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.bulk import tuples
+from shardforge.sql.bulk import choice, tuples
 from shardforge.sql.bulk.framing import numeric_text
 from shardforge.sql.copy import bulk
 from shardforge.sql.copy.binary import HEADER, TRAILER, tuple_writer
@@ -30,7 +30,7 @@ Fields = list[bytes | None]
 @pytest.fixture
 def read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Tuples go to a worker in small blocks; how many it has read of each."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(bulk, "TUPLE_BYTES_MAX", 5000)
     counts: list[int] = []
@@ -72,7 +72,7 @@ async def both_ways(session: Session, columns: str, names: str, data: bytes) -> 
     """The outcomes for an empty table and for one with a row, which are those without a worker."""
     found = [await outcome(session, columns, names, data, empty=empty) for empty in (True, False)]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(bulk, "HELD_BYTES", len(data) + 1)
+        patch.setattr(choice, "COPY_BYTES", len(data) + 1)
         assert found == [await outcome(session, columns, names, data, empty=empty) for empty in (True, False)]
     return found
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import threading
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,8 @@ from typing import Any
 import pytest
 
 from shardforge.scheduler.budget import Budget
-from shardforge.sql.bulk.workers import InPlace, Workers
+from shardforge.sql.bulk.choice import Chooser
+from shardforge.sql.bulk.workers import InPlace, Launcher, Workers, call_worker
 
 
 class Threads:
@@ -20,16 +22,15 @@ class Threads:
         return await asyncio.to_thread(call)
 
 
-def pool(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Workers:
-    monkeypatch.setattr(Workers, "_started", lambda _: InPlace())
-    return Workers(Threads(), folder, Budget(1 << 32))
+def pool(folder: Path) -> Workers:
+    return Workers(Threads(), folder, Budget(1 << 32), "auto", Counter(), Launcher(InPlace))
 
 
 async def test_no_job_makes_its_folder_while_those_of_an_earlier_start_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "earlier").mkdir()
-    workers, remove, made = pool(tmp_path, monkeypatch), shutil.rmtree, threading.Event()
+    workers, remove, made = pool(tmp_path), shutil.rmtree, threading.Event()
 
     def slowly(path: Path, **options: Any) -> None:
         if path == tmp_path:
@@ -47,7 +48,7 @@ async def test_no_job_makes_its_folder_while_those_of_an_earlier_start_are_remov
 
 
 async def test_a_worker_waits_its_whole_time_after_each_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    workers, loop, timers = pool(tmp_path, monkeypatch), asyncio.get_running_loop(), []
+    workers, loop, timers = pool(tmp_path), asyncio.get_running_loop(), []
     later = loop.call_later
     monkeypatch.setattr(loop, "call_later", lambda *call: timers.append(later(*call)) or timers[-1])
     for _ in range(3):
@@ -56,18 +57,17 @@ async def test_a_worker_waits_its_whole_time_after_each_job(tmp_path: Path, monk
     workers.close()
 
 
-async def test_small_jobs_add_up_to_a_start_and_then_find_a_worker(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    workers = pool(tmp_path, monkeypatch)
-    assert [workers.is_worth(4, 10) for _ in range(3)] == [False, False, True]
+async def test_the_small_jobs_of_one_session_add_up_and_a_warm_worker_changes_nothing(tmp_path: Path) -> None:
+    workers = pool(tmp_path)
+    one, other = Chooser(workers), Chooser(workers)
     await (await workers.take()).close()
-    assert workers.is_worth(1, 10)
+    assert [bool(one.choose("index", rows)) for rows in (9000, 9000, 9000, 999)] == [False, False, True, False]
+    assert not other.choose("index", 9000)
     workers.close()
-    assert not workers.is_worth(4, 10)
+    assert one.choose("check", 1000)
 
 
-def test_a_job_in_place_is_closed_only_after_the_call_that_is_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_job_in_place_is_closed_only_after_the_call_that_is_under_way() -> None:
     worker, events = InPlace(), []
 
     class Job:
@@ -78,7 +78,6 @@ def test_a_job_in_place_is_closed_only_after_the_call_that_is_under_way(monkeypa
         def close(self) -> None:
             events.append("closed")
 
-    monkeypatch.setattr("shardforge.sql.bulk.workers._job_of", lambda _: Job())
-    worker.begin(None)
-    worker.call("step", (), None)
+    worker.job = Job()
+    call_worker(worker, "step")
     assert events == ["stepped", "closed"]

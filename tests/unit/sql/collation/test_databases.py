@@ -16,8 +16,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
 from shardforge.config import ConfigError
 from shardforge.node import Node
-from shardforge.sql.bulk import jobs
-from shardforge.sql.ddl.backfill import by_workers
+from shardforge.sql.bulk import choice, jobs
 from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 from tests.paths import ROOT
@@ -100,7 +99,7 @@ async def test_the_columnar_copy_has_the_same_order(locale: str) -> None:
 async def test_workers_rewrite_a_table_in_another_order(monkeypatch: pytest.MonkeyPatch) -> None:
     async with names() as (_, session):
         gathered, gather = [], jobs.Copying.gather
-        monkeypatch.setattr(by_workers, "ROWS_MIN", 100)
+        monkeypatch.setattr(choice, "DDL_ROWS", 100)
         monkeypatch.setattr(jobs.Copying, "gather", lambda job: gathered.append(job) or gather(job))
         await run(session, "alter table t alter n type bigint")
         assert gathered

@@ -8,8 +8,9 @@ import pyarrow as pa
 import pytest
 from numpy import array, uint64
 
+from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.columns import fingerprints
-from shardforge.sql.bulk.workers import InPlace, Workers
+from shardforge.sql.bulk.workers import InPlace, Launcher
 from shardforge.sql.columnar import copy as copying
 from shardforge.sql.columnar import database, filling, keeper
 from shardforge.sql.columnar.table_copy import TableCopy
@@ -36,8 +37,8 @@ def inserted(monkeypatch):
         insert_block(copy, block, cursor)
 
     monkeypatch.setattr(TableCopy, "insert_block", noted)
-    monkeypatch.setattr(Workers, "_started", lambda _: InPlace())
-    monkeypatch.setattr(filling, "WORKER_ROWS", 1000)
+    monkeypatch.setattr("shardforge.sql.bulk.workers.PROCESSES", Launcher(InPlace))
+    monkeypatch.setattr(choice, "COLUMNS_ROWS", 1000)
     monkeypatch.setattr(keeper, "TICK_SECONDS", 0.01)
     return sizes
 

@@ -9,7 +9,8 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.columnar import filling, keeper
+from shardforge.sql.bulk import choice
+from shardforge.sql.columnar import keeper
 from tests.inprocess import MEMORY, run, run_text, running_node, session_of
 from tests.peers import run as run_on
 from tests.slow import slow_after
@@ -103,7 +104,7 @@ def test_columns_agree_with_rows_after_writes_definitions_and_cancelled_queries(
     monkeypatch.setattr(keeper, "TICK_SECONDS", 0.02)
     monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.05)
     if seed % 3:  # a worker fills the table, which rests often and is compared with its rows again
-        monkeypatch.setattr(filling, "WORKER_ROWS", 1)
+        monkeypatch.setattr(choice, "COLUMNS_ROWS", 1)
         monkeypatch.setattr(keeper, "ASKED_SECONDS", 0.0)
 
     async def whole():

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.bulk import encoding
+from shardforge.sql.bulk import choice, encoding
 from shardforge.sql.copy import bulk, from_stdin
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
@@ -43,7 +43,7 @@ BY_INDEX = (
 @pytest.fixture
 def encoded(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Lines go to a worker in small blocks; how many rows it has made of each."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(encoding, "PORTION_ROWS", 20)
     made: list[int] = []
@@ -105,7 +105,7 @@ async def test_a_worker_and_lines_one_by_one_come_to_the_same(
     by_worker = await outcome_anew(COMMAND, data)
     assert sum(encoded) > 300
     encoded.clear()
-    monkeypatch.setattr(bulk, "HELD_BYTES", 1 << 30)
+    monkeypatch.setattr(choice, "COPY_BYTES", 1 << 30)
     monkeypatch.setattr(from_stdin, "BATCH_ROWS", 20)
     by_lines = await outcome_anew(COMMAND, data)
     assert not encoded

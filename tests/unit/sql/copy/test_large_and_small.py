@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.lines import Lines
 from shardforge.sql.copy import bulk
 from shardforge.sql.session.session import Session
@@ -145,7 +146,7 @@ async def outcome(case: Case, constraint: str) -> list[Any]:
 @pytest.fixture
 def readers(monkeypatch: pytest.MonkeyPatch) -> list[Lines]:
     """Lines go to a worker in small blocks. These are the workers' readers."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 400)
+    monkeypatch.setattr(choice, "COPY_BYTES", 400)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 400)
     made: list[Lines] = []
     begin = Lines.__init__
@@ -164,7 +165,7 @@ async def test_a_large_copy_does_what_a_small_one_does(
 ) -> None:
     case = CASES[name]
     with monkeypatch.context() as patch:
-        patch.setattr(bulk, "HELD_BYTES", 1 << 30)
+        patch.setattr(choice, "COPY_BYTES", 1 << 30)
         small = await outcome(case, "")
     assert (small[0], readers) == (case.error, [])
     for constraint in ("", "CHECK (pad <> '')"):  # as files, and through the transaction

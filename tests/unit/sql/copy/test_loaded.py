@@ -16,7 +16,7 @@ from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node.node import Node
 from shardforge.shard.leader import endings
-from shardforge.sql.bulk import encoding
+from shardforge.sql.bulk import choice, encoding
 from shardforge.sql.copy import bulk
 from shardforge.sql.session.session import Session
 from shardforge.txn import commit
@@ -47,7 +47,7 @@ EVERYTHING = (
 @pytest.fixture(autouse=True)
 def files(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Lines go to a worker in small blocks, and runs are small; how many files each COPY was."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 1000)
+    monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(encoding, "PORTION_ROWS", 20)
     monkeypatch.setattr(encoding, "RUN_BYTES", 10_000)

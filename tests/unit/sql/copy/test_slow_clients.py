@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.sql.bulk import lines
+from shardforge.sql.bulk import choice, lines
 from shardforge.sql.copy import bulk
 from shardforge.sql.copy.from_stdin import CopyIn
 from tests.inprocess import run, running_node, session_of
@@ -20,7 +20,7 @@ UNENDED = b"a" * 200
 @pytest.fixture
 def by_rows(monkeypatch: pytest.MonkeyPatch) -> tuple[asyncio.Event, asyncio.Event]:
     """The first bytes that go row by row set one event, and wait for the other."""
-    monkeypatch.setattr(bulk, "HELD_BYTES", 50)
+    monkeypatch.setattr(choice, "COPY_BYTES", 50)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 50)
     monkeypatch.setattr(bulk, "LOCK_MS", 1)
     monkeypatch.setattr(lines, "LINE_BYTES_MAX", 100)

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sql.bulk import jobs
-from shardforge.sql.ddl.backfill import by_workers, rewrite
+from shardforge.sql.bulk import choice, jobs
+from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.tables import alter_table
 from tests.inprocess import failure, run, run_script, running_node, session_of
 
@@ -45,7 +45,7 @@ async def test_a_rewrite_beside_writers_tests_every_constraint(monkeypatch: pyte
 @pytest.mark.interpreted
 async def test_rows_that_workers_have_copied_are_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     gathered, gather = [], jobs.Copying.gather
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 100)
+    monkeypatch.setattr(choice, "DDL_ROWS", 100)
     monkeypatch.setattr(jobs.Copying, "gather", lambda job: gathered.append(job) or gather(job))
     async with running_node() as node:
         session = session_of(node)

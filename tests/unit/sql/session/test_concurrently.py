@@ -12,7 +12,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.shard.leader.leader import Leader
-from shardforge.sql.bulk import jobs
+from shardforge.sql.bulk import choice, jobs
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.context import Ddl
@@ -57,7 +57,7 @@ async def agree(session: Session, values: int = VALUES) -> None:
 @pytest.fixture
 def by_files(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Entries come as files, in runs of few rows; how many files each run was."""
-    monkeypatch.setattr(by_workers, "ROWS_MIN", 1)
+    monkeypatch.setattr(choice, "DDL_ROWS", 1)
     monkeypatch.setattr("shardforge.sql.bulk.stored.BLOCK_ROWS", 50)
     monkeypatch.setattr(jobs, "RUN_BYTES", 3000)
     return written_files(monkeypatch, jobs.Copying)

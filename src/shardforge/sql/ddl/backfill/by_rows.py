@@ -17,6 +17,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table
@@ -26,10 +27,10 @@ from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_workers import are_distinct, copy_by_files, rows_before_asking
-from shardforge.sql.ddl.backfill.checks import Checked, Rule, Test, verify_by_files
+from shardforge.sql.ddl.backfill.by_workers import are_distinct, copy_by_files
+from shardforge.sql.ddl.backfill.checks import Rule, Test, verify_by_files
 from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
-from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.execute.constraints.details import Viewer, about_key, current_viewer
@@ -248,15 +249,18 @@ async def _found_twice(ddl: Ddl, table: Table, entries: IndexWriter, error: Dupl
 
 async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
     """Test the rows that may break a rule: all of a small table, and of a large one those that workers cannot clear."""
-    tested, may_ask = 0, True
+    tested, is_chosen = 0, False
+    first_rows = ddl.ctx.bulk.threshold("check") // 200  # an estimate of the table's size costs as much as these
     async with aclosing(scan_rows(ddl, table)) as chunks:
         async for chunk in chunks:
+            if not is_chosen and tested >= first_rows:
+                is_chosen = True
+                if await verify_by_files(ddl, table, table, ddl.transaction, rule, test):
+                    return
             await test([row for _, row in chunk])
             tested += len(chunk)
-            if may_ask and tested >= rows_before_asking():
-                may_ask = False
-                if await verify_by_files(ddl, Checked(table, ddl.transaction, table), rule, test):
-                    return
+    if not is_chosen:
+        ddl.ctx.bulk.choose("check")
 
 
 async def verify_condition(ddl: Ddl, table: Table, condition: tree.Expression, error: Callable[[], QueryError]) -> None:

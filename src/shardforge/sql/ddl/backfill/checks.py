@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 from shardforge import limits
 from shardforge.encoding.storedtypes import kind_of
@@ -22,7 +22,7 @@ from shardforge.sql.bulk.sources import engine_copies
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, column_of
-from shardforge.sql.ddl.backfill.by_workers import await_commits, has_own_writes, parts_of, rows_in, together
+from shardforge.sql.ddl.backfill.by_workers import has_own_writes, parts_of, rows_in, source_of, together
 from shardforge.sql.ddl.backfill.questions import ROWS_A_TURN
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.plan.table_changes import Referenced
@@ -38,39 +38,28 @@ TARGET_ROWS_MIN: Final = limits.declare(__name__, "TARGET_ROWS_MIN", 500, small=
 _INTEGERS: Final = frozenset(("int2", "int4", "int8"))
 
 
-class Checked(NamedTuple):
-    """The rows that a rule is about."""
+async def verify_by_files(ddl: Ddl, table: Table, typed: Table, reading: Transaction, rule: Rule, test: Test) -> bool:
+    """Have workers read the rows, and test those that they cannot clear. False: that is to be done by rows.
 
-    table: Table
-    reading: Transaction
-    typed: Table
-    """The table with the types in which the rule reads the columns. A rewrite may have changed them."""
-
-
-async def verify_by_files(ddl: Ddl, checked: Checked, rule: Rule, test: Test) -> bool:
-    """Have workers read the rows, and test those that they cannot clear. False: that is to be done by rows."""
-    table, workers, coordinator = checked.table, ddl.ctx.workers, ddl.store.coordinator
-    if workers is None or not workers.available or has_own_writes(ddl, IndexSpace(table, table.indexes[0]).whole()):
+    `typed` is the table with the types in which the rule reads the columns. A rewrite may have changed them.
+    """
+    exact = isinstance(rule, Referenced) or not any(map(is_volatile, rule.expressions))  # or each row needs its call
+    source = await source_of(ddl, "check", table, reading, exact=exact)
+    if source is None:
         return False
-    if not isinstance(rule, Referenced) and any(map(is_volatile, rule.expressions)):  # each row needs its own call
-        return False
-    timestamp = await checked.reading.read_timestamp()
-    await await_commits(ddl, table, timestamp)
-    rows, parts = await parts_of(ddl, workers, table, workers_max=workers.spare)
-    if not parts:
-        return False
-    formula, not_null = _formula(checked.typed, rule)
+    workers, _, timestamp, rows = source
+    formula, not_null = _formula(typed, rule)
     context = ddl.ctx.execution.eval
     settings = settings_of(context.settings, context.transaction_us, context.statement_us)
-    widened = widener(checked.typed, formula.columns)
+    widened = widener(typed, formula.columns)
     async with AsyncExitStack() as stack:
         jobs: list[Work] = []
         refers = None
-        for part in parts:
+        for part in parts_of(ddl, source):
             work = await stack.enter_async_context(await workers.take())
-            copies = await engine_copies(coordinator, table, part, timestamp, work)
+            copies = await engine_copies(ddl.store.coordinator, table, part, timestamp, work)
             if isinstance(rule, Referenced):
-                refers = await _refers(ddl, checked.typed, rule, rows, timestamp, work)
+                refers = await _refers(ddl, typed, rule, rows, timestamp, work)
             await work.begin(CheckRequest(copies, table, tuple(part), timestamp, formula, settings, not_null, refers))
             jobs.append(work)
         while jobs:

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, aclosing, nullcontext
 from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
+from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.typenames import routines_named
@@ -27,8 +28,8 @@ from shardforge.sql.ddl.backfill.by_rows import (
     scan_rows,
 )
 from shardforge.sql.ddl.backfill.by_workers import copy_by_files
-from shardforge.sql.ddl.backfill.checks import Checked, verify_by_files
-from shardforge.sql.ddl.backfill.writer import BulkWriter, DuplicateKeyError
+from shardforge.sql.ddl.backfill.checks import verify_by_files
+from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, row_codec
 from shardforge.txn.coordinator import Transaction
@@ -152,7 +153,7 @@ async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Tr
     Raises: 23505, 23502, 23514.
     """
     try:
-        if conversion.is_plain and await copy_by_files(ddl, conversion.old, conversion.new, (), writer, reading):
+        if await copy_by_files(ddl, conversion.old, conversion.new, (), writer, reading, exact=conversion.is_plain):
             if conversion.checks:
                 await _test_rows(ddl, conversion, reading)
             return
@@ -169,8 +170,8 @@ async def copy(ddl: Ddl, conversion: Conversion, writer: BulkWriter, reading: Tr
 async def _test_rows(ddl: Ddl, conversion: Conversion, reading: Transaction | None) -> None:
     if reading is None:
         ddl.transaction.begin_statement()
-    checked = Checked(conversion.old, reading or ddl.transaction, conversion.new)
-    if await verify_by_files(ddl, checked, Holds(conversion.conditions), conversion.test):
+    rule = Holds(conversion.conditions)
+    if await verify_by_files(ddl, conversion.old, conversion.new, reading or ddl.transaction, rule, conversion.test):
         return
     async with aclosing(scan_rows(ddl, conversion.old, reading)) as chunks:
         async for chunk in chunks:

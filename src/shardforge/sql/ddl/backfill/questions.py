@@ -30,13 +30,12 @@ class Questions:
 
     def __init__(self, ddl: Ddl, table: Table, numbers: tuple[int, ...]) -> None:
         """`numbers`: the key numbers of the indexes; none: all, the rows included."""
-        self.numbers = numbers
+        self._numbers = numbers
         self._ddl = ddl
         self._table = table
+        self.indexes = [index for index in table.indexes if not numbers or index.number in numbers]
         self._computed: dict[int, tuple[Index, Indexed]] = {}
-        for index in table.indexes:
-            if numbers and index.number not in numbers:
-                continue
+        for index in self.indexes:
             texts = [part.expression for part in index.columns if part.expression is not None]
             predicate = None if index.predicate is None else expressions.bind(ddl, table, index.predicate)
             if texts or predicate is not None:
@@ -61,7 +60,7 @@ class Questions:
         """Tell a worker to make the entries of the rows that `old` has in some spans."""
         context = self._ddl.ctx.execution.eval
         settings = settings_of(context.settings, context.transaction_us, context.statement_us)
-        table, numbers, folder = self._table, self.numbers, str(work.folder)
+        table, numbers, folder = self._table, self._numbers, str(work.folder)
         await work.begin(
             CopyRequest(
                 copies, old, table, numbers, tuple(spans), timestamp, folder, work.plain, self._formulas, settings

@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from shardforge import limits
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_now
-from shardforge.sql.bulk.messages import MadeFile, Sorted, Twice
+from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -29,16 +29,6 @@ from shardforge.txn.internal import transact
 INTERRUPTIBLE = False  # it relies on the map of shards staying as it is until it waits
 
 BATCH: Final = limits.declare(__name__, "BATCH", 2000, small=3)
-
-
-class DuplicateKeyError(Exception):
-    """Two rows have the same unique key."""
-
-    def __init__(self, key: bytes = b"", row_key: bytes = b"") -> None:
-        """The entry's key, if it is known; and the key of one of the rows, unless the stored entry has it."""
-        super().__init__()
-        self.key = key
-        self.row_key = row_key
 
 
 class BulkWriter:
@@ -78,21 +68,10 @@ class BulkWriter:
         if not self._marker_key:
             self._marker_key = await self._place_marker()
 
-    async def link(self, work: Work) -> Twice | None:
-        """Store the run that a worker has gathered, as files. A unique key that is surely there twice: it is not."""
+    async def ingest(self, work: Work, spans: Sequence[Bounds]) -> None:
+        """Store a worker's sorted run under the marker."""
         await self.begin()
-        run: Sorted = await work.call("sort", kind=Sorted)
-        if run.twice is not None:
-            return run.twice
-
-        async def write(timestamp: Timestamp, boundaries: Sequence[bytes]) -> list[MadeFile]:
-            files: list[MadeFile] = await work.call("write", timestamp, boundaries, kind=list[MadeFile])
-            return files
-
-        if run.spans:  # a partial index may have no entries for the rows
-            await ingest(self._ddl.store.coordinator, work.blocking, run.spans, write)
-        await work.call("clear")
-        return None
+        await ingest(self._ddl.store.coordinator, work.blocking, spans, work.write)
 
     async def verify(self) -> None:
         """Write what is left of many pairs, and count.

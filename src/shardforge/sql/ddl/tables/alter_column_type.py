@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
+from shardforge.sql.bulk.convertible import is_convertible
 from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import column_of
@@ -28,7 +29,6 @@ from shardforge.sql.ddl.backfill.by_rows import (
     evaluator,
     verify_virtual,
 )
-from shardforge.sql.ddl.backfill.by_workers import is_convertible
 from shardforge.sql.ddl.backfill.conversion import Taken
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.backfill.verification import foreign_keys_over

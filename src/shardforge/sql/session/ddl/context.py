@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from shardforge.scheduler.yielding import ROWS
+from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.privileges import Access
@@ -62,6 +63,11 @@ class SessionDdl:
     def workers(self) -> Workers | None:
         """The worker processes for bulk work."""
         return self.session.instance.workers
+
+    @property
+    def bulk(self) -> Chooser:
+        """Chooses how the session's bulk work runs."""
+        return self.session.bulk
 
     @property
     def renewer(self) -> Renewer | None:

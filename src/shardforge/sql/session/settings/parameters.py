@@ -330,6 +330,7 @@ _TABLE = [
     Parameter("plpgsql.extra_errors", "none", _extra_checks),
     Parameter("plpgsql.extra_warnings", "none", _extra_checks),
     Parameter("plpgsql.variable_conflict", "error", _one_of("error", "use_variable", "use_column")),
+    Parameter("shardforge.bulk_work", "", _one_of("auto", "rows", "workers", "")),
     Parameter("shardforge.columnar", "on", switch),
     Parameter("shardforge.commit_key", "", _commit_key),
     Parameter("shardforge.fast_paths_off", "off", lambda value: "on" if value.lower() == "all" else switch(value)),

@@ -218,6 +218,10 @@ class Settings:
         value = self._current.get(name)
         return CONSTANTS[name].default if value is None and name in CONSTANTS else value
 
+    def bulk_work(self) -> str:
+        """How the session's bulk work runs; empty: as the node's does."""
+        return self._current["shardforge.bulk_work"] if self.fast_paths else "rows"
+
     def knows(self, name: str) -> bool:
         """Whether there is a parameter with this name in lower case, whoever may see it."""
         return name in self._current or name in CONSTANTS
