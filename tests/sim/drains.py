@@ -53,13 +53,13 @@ async def take_back(nodes: list[SimNode]) -> bool:
     return False
 
 
-async def compare_whole(simulation: run._Simulation) -> None:
+async def compare_whole(simulation: run._Cluster) -> None:
     while not await take_back(simulation._nodes):  # noqa: ASYNC110 - virtual time
         await asyncio.sleep(run.COMPARE_SECONDS)
     await COMPARE(simulation)
 
 
-COMPARE = run._Simulation._compare
+COMPARE = run._Cluster.compare
 
 
 @contextmanager
@@ -68,6 +68,6 @@ def draining() -> Iterator[list[int]]:
     drained: list[int] = []
     with (
         patch.dict(KINDS, {"drain": lambda *fault: drain(drained, *fault)}),
-        patch.object(run._Simulation, "_compare", compare_whole),
+        patch.object(run._Cluster, "compare", compare_whole),
     ):
         yield drained

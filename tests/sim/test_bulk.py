@@ -11,12 +11,11 @@ from shardforge.sql.bulk import choice, jobs, stored
 from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.tables import alter_table
 from tests.sim.seeds import assert_noticed, assert_sound
-from tests.sim.test_rewrites import REWRITES
 from tests.written_files import written_files
 
 MINUTES = 0.25
 CHANGES = (
-    *REWRITES,
+    *workloads.REWRITES,
     "DROP INDEX IF EXISTS items_n",
     "CREATE INDEX IF NOT EXISTS items_n ON items (n)",
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS items_n ON items (n)",

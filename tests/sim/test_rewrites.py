@@ -14,16 +14,6 @@ from tests.sim.seeds import assert_noticed, assert_sound
 from tests.slow import slow_after
 
 MINUTES = 0.25
-REWRITES = (
-    "ALTER TABLE items ALTER n TYPE bigint",
-    "ALTER TABLE items ALTER n TYPE int",
-    "ALTER TABLE items SET (sharding = 'range')",
-    "ALTER TABLE items SET (shard_key = 'id')",
-    "ALTER TABLE items RESET (shard_key, sharding)",
-    "ALTER TABLE items ADD COLUMN IF NOT EXISTS drawn float DEFAULT random()",
-    "ALTER TABLE items DROP COLUMN IF EXISTS drawn",
-    "CREATE INDEX IF NOT EXISTS items_n ON items (n)",
-)
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +28,7 @@ def rounds(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
     monkeypatch.setattr(rewrite, "catch_up", counted)
     monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 0)
-    monkeypatch.setattr(workloads, "SCHEMA_CHANGES", REWRITES)
+    monkeypatch.setattr(workloads, "SCHEMA_CHANGES", workloads.REWRITES)
     return applied
 
 

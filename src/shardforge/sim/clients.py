@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from random import Random
 from typing import Any, Generic, TypeVar, cast
 
 from shardforge.errors import DatabaseError, NetworkError
@@ -25,6 +26,7 @@ CONNECT_SECONDS_MAX = 0.4
 """How long a client waits for a node that stands still, before it tries another."""
 EXCUSE_SECONDS = 1.0
 """A missed reclaim is counted before its entry is applied, and also takes the locks that are granted in between."""
+LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 KEPT = 0.9
 """How often a connection is used again."""
 
@@ -70,12 +72,16 @@ class Client:
 
     _ranks = count(1)
 
-    def __init__(self, world: World, nodes: Sequence[SimNode], number: int, *, wired: bool) -> None:
-        """`wired`: every other time it speaks PostgreSQL's protocol, and does not use a session directly."""
+    def __init__(self, world: World, nodes: Sequence[SimNode], number: int, wired: float, patience: int) -> None:
+        """`wired`: how often it speaks PostgreSQL's protocol, and does not use a session directly."""
         self.number = number
         self._wired = wired
+        self._patience = patience
+        self.remote = self
+        """Its connection to the run's second cluster, if there is one."""
+        self.last_error = ""
         self.random = world.random
-        self.answers: dict[str, int] = {}
+        self.answers: Counter[str] = Counter()
         """How often it was told what, and "followed": by a follower."""
         self.unexpected: list[str] = []
         """Errors that no client should ever be told."""
@@ -100,7 +106,7 @@ class Client:
     ) -> Answer[T]:
         """Run `work` in a session of its own on a node that serves; `standby`: on one that answers only stale reads."""
         answer = await self._attempt(work if standby else partial(self._watched, work), standby, seconds)
-        self.answers[answer.outcome] = self.answers.get(answer.outcome, 0) + 1
+        self.answers[answer.outcome] += 1
         return answer
 
     async def _watched(self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
@@ -124,7 +130,7 @@ class Client:
         return sum(node.locks_lost for node in self._nodes)
 
     async def _attempt(self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
-        if self._wired and not standby and self.random.random() < 0.5:
+        if self._wired and not standby and self.random.random() < self._wired:
             return await self._connected(work, seconds)
         node = await self._find(standby, seconds)
         if node is None:
@@ -172,7 +178,7 @@ class Client:
         driver = node.connect()
         answer = await self._over(node, driver, work, seconds, **login)
         driver.close()
-        self.answers[answer.outcome] = self.answers.get(answer.outcome, 0) + 1
+        self.answers[answer.outcome] += 1
         return answer
 
     async def _over(
@@ -193,7 +199,7 @@ class Client:
             raise NetworkError("no node serves", "08001")
         task = node.begin(work(node.instance))
         try:
-            await asyncio.wait({task}, timeout=seconds)
+            await asyncio.wait({task}, timeout=seconds * self._patience)
         finally:
             if not task.done():
                 task.cancel()
@@ -225,17 +231,18 @@ class Client:
 
         answer = await self._direct(node, instance, read, seconds)
         if answer.ok:
-            self.answers["followed"] = self.answers.get("followed", 0) + 1
+            self.answers["followed"] += 1
         return answer
 
     async def _outcome(self, task: asyncio.Task[T], seconds: float) -> Answer[T]:
-        await asyncio.wait({task}, timeout=seconds)
+        await asyncio.wait({task}, timeout=seconds * self._patience)
         if not task.done():
             task.cancel()
             await asyncio.wait({task})
+        error = None if task.cancelled() else task.exception()
+        self.last_error = str(error or "no answer")
         if task.cancelled():
             return Answer("unknown")
-        error = task.exception()
         if error is None:
             return Answer("ok", task.result())
         if isinstance(error, DatabaseError) and error.sqlstate in REFUSED:
@@ -264,3 +271,26 @@ async def rows_of(session: Session, sql: str, *params: Any) -> list[tuple[Any, .
     """The rows of one statement."""
     rows, _ = await session.execute(sql, params)
     return [tuple(row) for row in rows]
+
+
+async def succeeds(session: Session, statement: str, *sqlstates: str) -> bool:
+    """Whether a statement succeeds, which may fail with these errors."""
+    return await ends_well(session.execute(statement), *sqlstates)
+
+
+async def ends_well(work: Awaitable[object], *sqlstates: str) -> bool:
+    """The same for any work."""
+    try:
+        await work
+    except DatabaseError as error:
+        if error.sqlstate not in sqlstates:
+            raise
+        return False
+    return True
+
+
+async def copy_in(connection: Session, command: str, data: bytes, random: Random) -> bool:
+    """Send a COPY's data in pieces that end anywhere. Return False if it is refused for a duplicate key."""
+    size = random.randint(len(data) // 8 + 1, len(data) // 2 + 1)
+    pieces = [data[start : start + size] for start in range(0, len(data), size)]
+    return await ends_well(cast("Driver", connection).copy_in(command, pieces), "23505")

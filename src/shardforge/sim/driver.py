@@ -16,6 +16,7 @@ from shardforge.server.pgwire.connection import Connection
 from shardforge.sql.session.results.outcome import Row
 from shardforge.sql.types import oids
 
+PIECE_SECONDS: Final = 0.001
 _START: Final = b"\0\3\0\0user\0shardforge\0"
 _READERS: Final[dict[int, Callable[[str], Any]]] = {
     oids.INT4: int,
@@ -79,6 +80,15 @@ class Driver(asyncio.Transport):
         """The rows of all statements of a text, and the last tag, by the simple protocol."""
         return await self._answer(message(b"Q", text.encode() + b"\0"))
 
+    async def copy_in(self, command: str, pieces: list[bytes]) -> None:
+        """Run a COPY FROM STDIN."""
+        await self.execute_script(command)
+        for piece in pieces:
+            if not self._closing:
+                self._connection.data_received(message(b"d", piece))
+            await asyncio.sleep(PIECE_SECONDS)
+        await self._answer(message(b"c", b""))
+
     async def _answer(self, asked: bytes) -> tuple[list[Row], str]:
         self.idle = False
         if asked and not self._closing:
@@ -96,7 +106,7 @@ class Driver(asyncio.Transport):
                 tag = body[:-1].decode()
             elif kind == b"E":
                 failure = self.error_of(body)
-            elif kind in (b"H", b"W"):  # a copy or a stream begins
+            elif kind in (b"G", b"H", b"W"):  # a copy or a stream begins
                 return [], kind.decode()
         self.idle = found[1] == b"I"
         if failure is not None:
@@ -134,6 +144,11 @@ class Driver(asyncio.Transport):
             asyncio.get_running_loop().call_soon(self._connection.connection_lost, None)
 
     abort = close
+
+    def pause_reading(self) -> None:
+        """A client sends so little that it may all be on its way already."""
+
+    resume_reading = pause_reading
 
 
 def _readers(description: bytes) -> list[Callable[[str], Any]]:

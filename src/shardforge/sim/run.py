@@ -10,10 +10,13 @@ import gc
 import logging
 import sys
 import zlib
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
+from math import inf
 from random import Random
+from typing import Any
 
 from shardforge.cluster.placement import META_VOTERS
 from shardforge.errors import DatabaseError
@@ -22,14 +25,16 @@ from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import WINDOW_RECORD
+from shardforge.sim.alarm import CountingAlarm
 from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode, end_all
 from shardforge.sim.cuts import RETURN_SECONDS, CutTrials
-from shardforge.sim.faults import KINDS, Faults
+from shardforge.sim.faults import Faults
 from shardforge.sim.loop import SimLoop
+from shardforge.sim.options import Options
 from shardforge.sim.sickness import SicknessTrials
 from shardforge.sim.upgrade import Upgrade
-from shardforge.sim.workloads.basic import ALL_WORKLOADS, UNWIRED, Workload
+from shardforge.sim.workloads.basic import ALL_WORKLOADS, WIRED
 from shardforge.sim.world import World
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
@@ -38,6 +43,8 @@ from shardforge.versions import NEWEST, OLDEST
 
 CLIENTS = 4
 THINK_SECONDS = (0.005, 0.1)
+SUCCESSES_MIN = 5
+"""The clients of a workload go on after the faults until they have had so many, or the run would prove nothing."""
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 30.0
@@ -59,7 +66,7 @@ class Report:
     nodes: int
     seconds: float = 0.0
     """Virtual ones."""
-    answers: dict[str, int] = field(default_factory=dict)
+    answers: Counter[str] = field(default_factory=Counter)
     """How often clients were told what."""
     faults: int = 0
     splits: int = 0
@@ -74,47 +81,29 @@ class Report:
     refused_copies: int = 0
     takeovers: int = 0
     """Copies of disks that have taken their originals' places."""
+    stops: Counter[str] = field(default_factory=Counter)
+    """How often the alarm has stopped a statement, by module."""
     deliveries: int = 0
     trace: int = 0
     violations: list[str] = field(default_factory=list)
 
 
-def simulate(
-    seed: int,
-    *,
-    minutes: float = 0.5,
-    workload: str = "register",
-    faults: Sequence[str] = tuple(KINDS),
-    nodes: int = 3,
-    asynchronous: bool = False,
-    observers: int = 0,
-    processes: int = 1,
-    streaming: bool = False,
-    analyzing: bool = False,
-    upgrading: bool = False,
-    cutting: bool = False,
-    sickening: bool = False,
-) -> Report:
-    """Run one simulation, also with asynchronous replication: the same arguments, the same report, in any process.
-
-    Of the nodes the last `observers` never vote. `streaming`: writes are intents long before their commit.
-    `processes`: so many of the nodes share each machine, and read each other's replicas.
-    `analyzing`: statistics are renewed in the background.
-    `upgrading`: the nodes begin with the previous release, and are upgraded amid the faults.
-    `cutting`: in place of the faults single links are cut, and the cluster has to make progress meanwhile.
-    `sickening`: the same with nodes that are sick.
-    """
-    report = Report(seed, workload, nodes)
+def simulate(seed: int, **given: Any) -> Report:
+    """Run one simulation with some `Options`. The same arguments and limits give the same report in any process."""
+    options = Options(**given)
+    report = Report(seed, options.workload, options.nodes)
+    scheduler = _scheduler(seed, PAUSE_SECONDS_MAX / options.patience)
+    if options.alarm:
+        scheduler.watch = CountingAlarm(scheduler, seed, report.stops).set
 
     async def run() -> None:
-        simulation = _Simulation(report, faults, asynchronous, observers, processes, streaming, analyzing, upgrading)
-        await simulation.run(minutes * 60, CutTrials if cutting else SicknessTrials if sickening else None)
+        await _Simulation(report, options).run()
 
-    report.violations += play(seed, run)
+    report.violations += play(seed, run, scheduler)
     return report
 
 
-def play(seed: int, scene: Callable[[], Awaitable[None]]) -> list[str]:
+def play(seed: int, scene: Callable[[], Awaitable[None]], scheduler: Scheduler | None = None) -> list[str]:
     """Run a scene in virtual time. Return the mistakes that its nodes have logged, or that ended tasks."""
     loop = SimLoop()
     violations: list[str] = []
@@ -122,7 +111,7 @@ def play(seed: int, scene: Callable[[], Awaitable[None]]) -> list[str]:
     logging.getLogger("shardforge").addHandler(mistakes)
     running = gc.isenabled()
     gc.disable()  # a collection closes abandoned coroutines at a moment that no seed knows
-    yielding.use(_scheduler(seed))
+    yielding.use(scheduler or _scheduler(seed, PAUSE_SECONDS_MAX))
     try:
         loop.run_until_complete(scene())
     except DatabaseError as error:
@@ -140,11 +129,11 @@ def play(seed: int, scene: Callable[[], Awaitable[None]]) -> list[str]:
     return violations
 
 
-def _scheduler(seed: int) -> Scheduler:
+def _scheduler(seed: int, pause_seconds_max: float) -> Scheduler:
     """The server's scheduler, whose slices end by a seeded count."""
     _clear_caches()
     clock = counted_clock(seed, SLICE_LOOKS[seed % len(SLICE_LOOKS)])
-    return Scheduler(clock, pause=partial(Random(seed).uniform, 0.0, PAUSE_SECONDS_MAX))
+    return Scheduler(clock, pause=partial(Random(seed).uniform, 0.0, pause_seconds_max))
 
 
 def _clear_caches() -> None:
@@ -183,88 +172,147 @@ def _cancel_all(loop: SimLoop) -> None:
 
 
 class _Simulation:
-    def __init__(
-        self,
-        report: Report,
-        faults: Sequence[str],
-        asynchronous: bool,
-        observers: int,
-        processes: int,
-        streaming: bool,
-        analyzing: bool,
-        upgrading: bool,
-    ) -> None:
+    """The clients of all workloads, on one cluster. A standby is a second one, with faults of its own."""
+
+    def __init__(self, report: Report, options: Options) -> None:
         self._report = report
-        self._observers = observers
-        self._processes = processes
-        self._world = world = World(report.seed)
+        self._options = options
+        self._workloads = {name: ALL_WORKLOADS[name]() for name in options.workload.split("+")}
+        self._clusters = [first := _Cluster(World(report.seed), report, options)]
+        self._clients = {name: first.clients(WIRED[name]) for name in self._workloads}
+        self._heal_seconds = HEAL_SECONDS * options.patience
+        self._healed_at = inf
+
+    async def run(self) -> None:
+        """The whole simulation."""
+        loop, clusters = asyncio.get_running_loop(), self._clusters
+        for cluster in clusters:
+            cluster.start()
+        if all([await self._insist(name, workload.prepare) for name, workload in self._workloads.items()]):
+            users = asyncio.gather(*(self._use(name, one) for name, some in self._clients.items() for one in some))
+            seconds = self._options.minutes * 60 + RETURN_SECONDS
+            healed = await self._in_time("a fault", asyncio.gather(*(one.disturb() for one in clusters)), seconds)
+            self._healed_at = loop.time()
+            if await self._in_time("a client", users, self._heal_seconds) and healed:
+                await self._judge_all()
+        for cluster in clusters:
+            await self._in_time("a node", cluster.end())
+        self._report.seconds = loop.time()
+
+    async def _in_time(self, what: str, work: Awaitable[object], seconds: float = 0.0) -> bool:
+        """Whether it ended not much later than it was to."""
+        try:
+            async with asyncio.timeout(seconds + STUCK_SECONDS * self._options.patience):
+                await work
+        except TimeoutError:
+            self._report.violations.append(f"{what} did not end")
+            return False
+        return True
+
+    async def _use(self, name: str, client: Client) -> None:
+        now = asyncio.get_running_loop().time
+        while now() < self._healed_at + (self._heal_seconds if self._is_starved(name) else 0):
+            await self._workloads[name].step(client)
+            # The cluster has about the load of one workload, and with small limits a statement costs more.
+            await asyncio.sleep(client.random.uniform(*THINK_SECONDS) * (2 * len(self._workloads) - 1))
+        self._report.answers += client.answers
+
+    def _is_starved(self, name: str) -> bool:
+        return sum(client.answers["ok"] for client in self._clients[name]) < SUCCESSES_MIN
+
+    async def _judge_all(self) -> None:
+        self._report.violations += [f"{name}: too little succeeded" for name in self._clients if self._is_starved(name)]
+        if not await self._in_time("a commit", self._clusters[0].decided()):
+            return
+        for name in self._workloads:
+            if not await self._insist(name, partial(self._judge, name)):
+                return
+        for cluster in self._clusters:
+            await cluster.compare()
+
+    async def _insist(self, name: str, work: Callable[[Session], Awaitable[None]]) -> bool:
+        """Prepare or judge a workload, which must succeed before long when there are no faults."""
+        loop, client = asyncio.get_running_loop(), self._clients[name][0]
+        end, known = loop.time() + self._heal_seconds, len(client.unexpected)
+        while loop.time() < end and len(client.unexpected) == known:
+            if (await client.attempt(work, seconds=JUDGE_SECONDS)).ok:
+                return True
+            await asyncio.sleep(THINK_SECONDS[1])
+        self._report.violations.append(f"{name}: nobody served without faults ({client.last_error})")
+        return False
+
+    async def _judge(self, name: str, session: Session) -> None:
+        self._report.violations += await self._workloads[name].judge(session)
+
+
+class _Cluster:
+    """The nodes of one world, their faults, and the checks of their state."""
+
+    def __init__(self, world: World, report: Report, options: Options) -> None:
+        self.world = world
+        self._report = report
+        self._options = options
         self._nodes = [
             SimNode(
                 world,
                 n,
-                report.nodes,
-                asynchronous=asynchronous,
-                observers=observers,
-                processes=processes,
-                streaming=streaming,
-                analyzing=analyzing,
-                version=OLDEST if upgrading else NEWEST,
+                options.nodes,
+                asynchronous=options.asynchronous,
+                observers=options.observers,
+                processes=options.processes,
+                streaming=options.streaming,
+                analyzing=options.analyzing,
+                version=OLDEST if options.upgrading else NEWEST,
             )
-            for n in range(1, report.nodes + 1)
+            for n in range(1, options.nodes + 1)
         ]
         for node in self._nodes:
             node.on_key = self._check_keys
-        self._upgrade = Upgrade(world, self._nodes) if upgrading else None
-        self._faults = Faults(world, self._nodes, faults)
-        self._workload: Workload = ALL_WORKLOADS[report.workload]()
-        wired = report.workload not in UNWIRED
-        self._clients = [Client(world, self._nodes, number, wired=wired) for number in range(CLIENTS)]
-        self._over = asyncio.Event()
+        self._upgrade = Upgrade(world, self._nodes) if options.upgrading else None
+        self._faults = Faults(world, self._nodes, options.faults)
+        self._clients: list[Client] = []
 
-    async def run(self, seconds: float, trials: type[CutTrials | SicknessTrials] | None) -> None:
-        """The whole simulation."""
-        report = self._report
+    def clients(self, wired: float) -> list[Client]:
+        """New clients for one workload."""
+        self._clients += [Client(self.world, self._nodes, n, wired, self._options.patience) for n in range(CLIENTS)]
+        return self._clients[-CLIENTS:]
+
+    def start(self) -> None:
+        """Start all nodes."""
         for node in self._nodes:
             node.start()
-        if await self._insist("prepare"):
-            users = [asyncio.create_task(self._use(client)) for client in self._clients]
-            if trials is not None:
-                healed = await self._in_time("a trial", self._try(trials, seconds), seconds + RETURN_SECONDS)
-            else:
-                healed = await self._in_time("a fault", self._disturb(seconds), seconds)
-            self._over.set()
-            await asyncio.gather(*users)
-            if healed and await self._in_time("a commit", self._decided()) and await self._insist("judge"):
-                await self._compare()
-        await self._in_time("the simulation", end_all(self._nodes))
-        for client in self._clients:
-            report.violations += client.unexpected
-        report.seconds = asyncio.get_running_loop().time()
-        report.faults += self._faults.injected
-        report.splits = self._faults.splits
-        report.merges = self._faults.merges
-        report.moves = self._faults.moves
-        report.damages = self._faults.damages
-        report.refused_copies, report.takeovers = self._faults.clones.refused, self._faults.clones.takeovers
-        report.violations += self._faults.mistakes
-        report.violations += [] if self._upgrade is None else self._upgrade.violations
-        report.interruptions = self._faults.interruptions
-        report.mirror_reads = sum(machine.reads for machine in self._world.machines.values())
-        report.deliveries = self._world.deliveries
-        report.trace = self._world.trace
 
-    async def _disturb(self, seconds: float) -> None:
-        if self._upgrade is None:
+    async def disturb(self) -> None:
+        """Inject the run's faults, and heal them."""
+        options, seconds = self._options, self._options.minutes * 60
+        if options.cutting or options.sickening:
+            voting = [node.id for node in self._nodes[: options.nodes - options.observers]]
+            trials = (CutTrials if options.cutting else SicknessTrials)(self.world, self._nodes, voting)
+            await trials.run(seconds)
+            self._report.faults += trials.count
+            self._report.violations += trials.violations
+        elif self._upgrade is None:
             await self._faults.run(seconds)
         else:
             await asyncio.gather(self._faults.run(seconds), self._upgrade.run(seconds))
 
-    async def _try(self, kind: type[CutTrials | SicknessTrials], seconds: float) -> None:
-        voting = [node.id for node in self._nodes[: len(self._nodes) - self._observers]]
-        trials = kind(self._world, self._nodes, voting)
-        await trials.run(seconds)
-        self._report.faults += trials.count
-        self._report.violations += trials.violations
+    async def end(self) -> None:
+        """Add to the report, and end all nodes."""
+        report, faults = self._report, self._faults
+        report.violations += [error for client in self._clients for error in client.unexpected]
+        report.violations += faults.mistakes + ([] if self._upgrade is None else self._upgrade.violations)
+        report.faults += faults.injected
+        report.splits += faults.splits
+        report.merges += faults.merges
+        report.moves += faults.moves
+        report.damages += faults.damages
+        report.refused_copies += faults.clones.refused
+        report.takeovers += faults.clones.takeovers
+        report.interruptions += faults.interruptions
+        report.mirror_reads += sum(machine.reads for machine in self.world.machines.values())
+        report.deliveries += self.world.deliveries
+        report.trace ^= self.world.trace
+        await end_all(self._nodes)
 
     def _check_keys(self) -> None:
         """A node has stored a cluster key."""
@@ -272,48 +320,17 @@ class _Simulation:
         if any(key.required for key in keys) and len({key.secret for key in keys}) > 1:
             self._report.violations.append("a node requires the cluster key while a member lacks it")
 
-    async def _in_time(self, what: str, work: Awaitable[None], seconds: float = 0.0) -> bool:
-        """Whether it ended not much later than it was to."""
-        try:
-            async with asyncio.timeout(seconds + STUCK_SECONDS):
-                await work
-        except TimeoutError:
-            self._report.violations.append(f"{what} did not end: a node does not stop")
-            return False
-        return True
-
-    async def _use(self, client: Client) -> None:
-        while not self._over.is_set():
-            await self._workload.step(client)
-            await asyncio.sleep(client.random.uniform(*THINK_SECONDS))
-        for outcome, times in client.answers.items():
-            self._report.answers[outcome] = self._report.answers.get(outcome, 0) + times
-
-    async def _decided(self) -> None:
+    async def decided(self) -> None:
         """Return when the commits have ended whose clients did not wait. A judge's statements have to see one state."""
         live = [node.store.coordinator.live for node in self._nodes if node.serves]
         for txn, living in [(txn, some) for some in live for txn, one in some.items() if one.undecided]:
             while txn in living:  # noqa: ASYNC110 - its one callback belongs to its session
                 await asyncio.sleep(COMPARE_SECONDS)
 
-    async def _insist(self, what: str) -> bool:
-        """Prepare or judge, which must succeed before long when there are no faults."""
-        loop = asyncio.get_running_loop()
-        end = loop.time() + HEAL_SECONDS
-        work = self._workload.prepare if what == "prepare" else self._judge
-        while loop.time() < end:
-            if (await self._clients[0].attempt(work, seconds=JUDGE_SECONDS)).ok:
-                return True
-        self._report.violations.append(f"{what}: nobody served for {HEAL_SECONDS:g} s without faults")
-        return False
-
-    async def _judge(self, session: Session) -> None:
-        self._report.violations += await self._workload.judge(session)
-
-    async def _compare(self) -> None:
+    async def compare(self) -> None:
         """Replicas of a shard must come to hold the same, and be as many as they should be; nothing is left over."""
         loop = asyncio.get_running_loop()
-        end = loop.time() + HEAL_SECONDS
+        end = loop.time() + HEAL_SECONDS * self._options.patience
         wrong = self._differences()
         while wrong and loop.time() < end:
             await asyncio.sleep(COMPARE_SECONDS)
@@ -337,10 +354,10 @@ class _Simulation:
         keys = {node.key for node in self._nodes}
         if len(keys) > 1 or not keys.pop().required:
             wrong.append("not all nodes require the same cluster key")
-        able = len(self._nodes) // self._processes - self._observers
+        able = len(self._nodes) // self._options.processes - self._options.observers
         for shard, copies in sorted(replicas.items()):
             factor = META_VOTERS if shard == META_SHARD and able >= META_VOTERS else FACTOR
-            wanted = min(factor, able) + self._observers
+            wanted = min(factor, able) + self._options.observers
             applied = [replica.machine.applied for replica in copies]
             voters = {replica.group.members.voters for replica in copies}
             if len(set(applied)) > 1:

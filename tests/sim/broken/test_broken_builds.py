@@ -52,7 +52,7 @@ def _without_key_share(table: LockTable, key: bytes, txn: int, strength: int) ->
 
 MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     "an fsync that does nothing": (
-        {"workload": "counter", "faults": ("power",), "by": "judge: nobody served"},  # even the table is lost
+        {"workload": "counter", "faults": ("power",), "by": "counter: nobody served"},  # even the table is lost
         patch.object(MemoryLog, "sync", lambda log: log.last_index),
     ),
     "readers that ignore pending commits": (

@@ -14,7 +14,6 @@ from shardforge.shard.calls.messages import Order
 from shardforge.shard.state.command import Ingest
 from shardforge.sim.clients import rows_of
 from shardforge.sim.network import RAFT
-from shardforge.sim.workloads.loads import Loads
 from shardforge.sql.bulk import choice
 from shardforge.txn.bulk.ingest import Moment, moment
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, SNAPSHOT, Stage, play
@@ -45,9 +44,14 @@ async def beside_a_reader(s: Stage, node: int, work):
 
 
 async def a_load_counts_its_rows(s: Stage, node: int) -> None:
-    loads = Loads()
-    await beside_a_reader(s, node, lambda session: loads._stage(session, "staged"))
-    assert not loads.wrong
+    async def load(_session):
+        driver = s.cluster[node].connect()
+        await driver.log_in()
+        await driver.execute_script("BEGIN; CREATE TABLE staged (place int PRIMARY KEY)")
+        await driver.copy_in("COPY staged FROM STDIN", [b"%d\n" % place for place in range(40)])
+        return await rows_of(driver, "SELECT count(*) FROM staged")
+
+    assert await beside_a_reader(s, node, load) == [(40,)]
 
 
 async def a_block_reads_what_its_ddl_has_written(s: Stage, node: int, *statements: str) -> None:

@@ -12,25 +12,18 @@ from itertools import pairwise
 from typing import Any, Protocol
 
 from shardforge.errors import QueryError
-from shardforge.sim.checkers import (
-    Element,
-    Operation,
-    Transaction,
-    linearizable,
-    wrong_lists,
-)
+from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, wrong_lists
 from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.workloads import constraints
 from shardforge.sim.workloads.backups import BackedUp
-from shardforge.sim.workloads.bookings import Bookings
 from shardforge.sim.workloads.deadlocks import Deadlocks
 from shardforge.sim.workloads.definitions import Definitions
-from shardforge.sim.workloads.families import Families
 from shardforge.sim.workloads.followed import Followed
 from shardforge.sim.workloads.holders import Holders
+from shardforge.sim.workloads.imports import Imports
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
-from shardforge.sim.workloads.queue import Queue
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.scheduled import Scheduled
 from shardforge.sim.workloads.seats import Seats
@@ -373,7 +366,8 @@ class Once:
 class DdlBesideDml:
     """Indexes, columns and tables come and go while rows are written: none is lost, and every index tells the truth."""
 
-    def __init__(self) -> None:
+    def __init__(self, more_changes: Sequence[str] = ()) -> None:
+        self._changes = [*SCHEMA_CHANGES, *more_changes]
         self.inserts: list[Operation] = []
         self.wrong: list[str] = []
         self._columns = 0
@@ -386,7 +380,7 @@ class DdlBesideDml:
         """The first client changes the schema, the others use it."""
         chance = client.random.random()
         if client.number == 0:
-            await client.attempt(self._changed(client.random.choice(SCHEMA_CHANGES)))
+            await client.attempt(self._changed(client.random.choice(self._changes)))
         elif chance < 0.6:
             operation = Operation("write", 0, len(self.inserts), client.rank())
             self.inserts.append(operation)
@@ -443,6 +437,21 @@ SCHEMA_CHANGES: Sequence[str] = (
     "DROP TABLE IF EXISTS other",
 )
 """`#` is a number that is used once."""
+REWRITES = (
+    "ALTER TABLE items ALTER n TYPE bigint",
+    "ALTER TABLE items ALTER n TYPE int",
+    "ALTER TABLE items SET (sharding = 'range')",
+    "ALTER TABLE items SET (shard_key = 'id')",
+    "ALTER TABLE items RESET (shard_key, sharding)",
+    "ALTER TABLE items ADD COLUMN IF NOT EXISTS drawn float DEFAULT random()",
+    "ALTER TABLE items DROP COLUMN IF EXISTS drawn",
+    "CREATE INDEX IF NOT EXISTS items_n ON items (n)",
+)
+CHECKS = (
+    "ALTER TABLE items DROP CONSTRAINT IF EXISTS few, ADD CONSTRAINT few CHECK (n < 5)",
+    "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS items_both ON items ((n + 1), id)",
+    "DROP INDEX IF EXISTS items_both",
+)
 
 WORKLOADS: dict[str, Callable[[], Workload]] = {
     "register": Register,
@@ -454,10 +463,10 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "ddl": DdlBesideDml,
     "followed": Followed,
     "backup": BackedUp,
-    "queue": Queue,
+    "queue": constraints.queue,
     "loads": Loads,
     "tickets": Tickets,
-    "families": Families,
+    "families": constraints.families,
     "ledger": Ledger,
     "holders": Holders,
     "seats": Seats,
@@ -468,10 +477,30 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "subscriber": Subscriber,
     "moments": Moments,
     "definitions": Definitions,
-    "bookings": Bookings,
+    "bookings": constraints.bookings,
 }
 """The workloads that suit a cluster of any version and kind."""
-ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {**WORKLOADS, "standby": Standby, "scheduled": Scheduled}
-"""The workloads by the names that --workload takes. Two need the newest version, and synchronous commits."""
-UNWIRED = ("fed-bank", "backup", "followed", "loads", "moments", "slot", "subscriber", "standby", "scheduled")
-"""The workloads whose clients do more than execute statements, and so need the session itself."""
+ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
+    **WORKLOADS,
+    "imports": Imports,
+    "rewrites": lambda: DdlBesideDml((*REWRITES, *CHECKS)),
+    "standby": Standby,
+    "scheduled": Scheduled,
+}
+"""The workloads by the names that --workload takes. The others need the newest version, and synchronous commits."""
+_DIRECT = ("fed-bank", "backup", "followed", "moments", "slot", "subscriber", "standby", "scheduled")
+WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | {"loads": 1.0, "imports": 1.0}
+"""How often clients use a connection. A COPY needs one, and some workloads need the session itself."""
+_RIVALS = (
+    {"bank", "fed-bank"},
+    {"ddl", "rewrites", "definitions"},
+    {"backup", "scheduled", "standby", "moments"},
+    {"slot", "subscriber", "moments"},
+    {"once", "moments"},
+)
+"""These have tables of the same name, or keep what another expects to be collected."""
+
+
+def clash(names: Sequence[str]) -> bool:
+    """Whether some workloads cannot run at once."""
+    return len(set(names)) < len(names) or any(len(rivals.intersection(names)) > 1 for rivals in _RIVALS)

@@ -11,8 +11,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import DatabaseError
-from shardforge.sim.clients import Client, rows_of
-from shardforge.sim.workloads.queue import LEVELS
+from shardforge.sim.clients import LEVELS, Client, rows_of, succeeds
 from shardforge.sql.session.session import Session
 
 STAY_SECONDS: Final = 0.1
@@ -185,7 +184,7 @@ class Definitions:
 
     async def _import(self, snapshot: str, session: Session) -> None:
         await session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
-        if await _unless(session, f"SET TRANSACTION SNAPSHOT '{snapshot}'", "22023", "0A000"):
+        if await succeeds(session, f"SET TRANSACTION SNAPSHOT '{snapshot}'", "22023", "0A000"):
             await session.execute("SET LOCAL enable_seqscan = off")
             if (found := await rows_of(session, "SELECT a FROM items WHERE a = 1")) != [(1,)]:
                 self.wrong.append(f"a new index: an imported snapshot has found {found}")
@@ -237,16 +236,5 @@ async def _change(kind: str, committing: asyncio.Event, session: Session) -> Non
 
 
 async def _renew_database(session: Session) -> None:
-    await _unless(session, "DROP DATABASE IF EXISTS passing", "55006")
-    await _unless(session, "CREATE DATABASE passing", "42P04")
-
-
-async def _unless(session: Session, statement: str, *sqlstates: str) -> bool:
-    """Whether a statement succeeds, which may fail with these errors."""
-    try:
-        await session.execute(statement)
-    except DatabaseError as error:
-        if error.sqlstate not in sqlstates:
-            raise
-        return False
-    return True
+    await succeeds(session, "DROP DATABASE IF EXISTS passing", "55006")
+    await succeeds(session, "CREATE DATABASE passing", "42P04")

@@ -1,16 +1,11 @@
-"""COPY of batches into a table that others change and read: each batch is there whole or not at all.
-
-Other batches go into a new table, which the loading transaction reads at once.
-"""
+"""COPY of batches into a table that others change and read: each batch is there whole or not at all."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
-from shardforge.errors import QueryError
 from shardforge.sim.checkers import Operation
-from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.clients import Client, copy_in, rows_of
 from shardforge.sql.session.session import Session
 
 ROWS: Final = 40
@@ -18,19 +13,10 @@ COMMAND: Final = "COPY loads (batch, place, n) FROM STDIN"
 LOOK: Final = "SELECT batch, count(*), min(changes), max(changes) FROM loads GROUP BY batch"
 
 
-async def _copy_in(session: Session, command: str, lines: Iterable[str]) -> None:
-    session.begin_statement(command)
-    prepared = session.prepare(command)
-    assert prepared is not None, "a statement"
-    copy = (await session.run(prepared)).copy_in
-    assert copy is not None, "a COPY from the client"
-    try:
-        for line in lines:
-            await copy.feed(line.encode())
-        await copy.finish()
-        await session.finish_implicit()
-    finally:
-        await copy.close()
+def _lines(batch: int, again: int) -> bytes:
+    """A batch. Its last row has the unique key of the batch `again`, which may be there."""
+    keys = [(batch if place < ROWS - 1 else again) * ROWS + place for place in range(ROWS)]
+    return "".join(f"{batch}\t{place}\t{n}\n" for place, n in enumerate(keys)).encode()
 
 
 class Loads:
@@ -50,45 +36,22 @@ class Loads:
         await session.execute("INSERT INTO loads VALUES (-1, 0, -1) ON CONFLICT DO NOTHING")
 
     async def step(self, client: Client) -> None:
-        """Copy a batch, change all rows of one, stage one, or look at all."""
+        """Copy a batch, change all rows of one, or look at all."""
         chance = client.random.random()
         if chance < 0.4:
             operation = Operation("write", 0, len(self.copies), client.rank())
             self.copies.append(operation)
             again = client.random.randrange(len(self.copies)) if client.random.random() < 0.2 else operation.value
-            answer = await client.attempt(lambda session: self._copy(session, operation.value, again))
-            operation.ended, operation.outcome = client.rank(), answer.outcome if answer.value != "taken" else "refused"
+            data = _lines(operation.value, again)
+            answer = await client.attempt(lambda session: copy_in(session, COMMAND, data, client.random))
+            operation.ended, operation.outcome = client.rank(), "refused" if answer.value is False else answer.outcome
         elif chance < 0.6 and self.copies:
             batch = client.random.randrange(len(self.copies))
             await client.attempt(lambda s: rows_of(s, "UPDATE loads SET changes = changes + 1 WHERE batch = $1", batch))
-        elif chance < 0.7:
-            await client.attempt(lambda session: self._stage(session, f"staged_{client.number}"))
         else:
             began = client.rank()
             found = await client.attempt(lambda session: rows_of(session, LOOK))
             self._check(found.value or [], began if found.ok else 0)
-
-    async def _copy(self, session: Session, batch: int, again: int) -> str:
-        """Copy a batch. Its last row has the unique key of the batch `again`, which may be there."""
-        keys = [(batch if place < ROWS - 1 else again) * ROWS + place for place in range(ROWS)]
-        try:
-            await _copy_in(session, COMMAND, (f"{batch}\t{place}\t{n}\n" for place, n in enumerate(keys)))
-        except QueryError as error:
-            if error.sqlstate != "23505":
-                raise
-            await session.fail()
-            return "taken"
-        return "copied"
-
-    async def _stage(self, session: Session, table: str) -> None:
-        """Load a new table, and count its rows in the same transaction."""
-        await session.execute("BEGIN")
-        await session.execute(f"CREATE TABLE {table} (place int PRIMARY KEY)")
-        await _copy_in(session, f"COPY {table} FROM STDIN", (f"{place}\n" for place in range(ROWS)))
-        [(count,)] = await rows_of(session, f"SELECT count(*) FROM {table}")
-        if count != ROWS:
-            self.wrong.append(f"a load saw {count} of its own rows")
-        await session.execute("ROLLBACK")
 
     def _check(self, found: list[tuple[int, int, int, int]], began: float) -> None:
         """Check the rows of a reader that began at `began` in the order of events; 0: it was told nothing."""
@@ -110,12 +73,8 @@ class Loads:
         [(rows, keys)] = await rows_of(session, "SELECT count(*), count(DISTINCT n) FROM loads")
         firsts = [batch * ROWS for batch, *_ in found if batch >= 0]
         by_key = await rows_of(session, f"SELECT n FROM loads WHERE n IN ({', '.join(map(str, [-1, *firsts]))})")
-        return [
-            *self.wrong,
-            *([f"{rows} rows with {keys} unique keys"] if rows != keys else []),
-            *(
-                [f"{len(by_key) - 1} of {len(firsts)} batches by a unique key"]
-                if len(by_key) - 1 != len(firsts)
-                else []
-            ),
-        ]
+        if rows != keys:
+            self.wrong.append(f"{rows} rows with {keys} unique keys")
+        if len(by_key) - 1 != len(firsts):
+            self.wrong.append(f"{len(by_key) - 1} of {len(firsts)} batches by a unique key")
+        return self.wrong

@@ -11,14 +11,12 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 
 from shardforge.errors import DatabaseError
-from shardforge.ids import Timestamp
-from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.clients import Client, ends_well, rows_of
 from shardforge.sim.cluster import GC_RETENTION_SECONDS
 from shardforge.sim.true_time import MARGIN_US, Step
 from shardforge.sql.catalog.replication.slots import all_slots
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
-from shardforge.txn.coordinator import Coordinator
 
 READS = 0.4
 BACK_US_MAX = 15_000_000
@@ -94,7 +92,7 @@ class Moments:
         self._judged_at = self._judged_at or loop.time()
         await self._raise_counter(session)
         timestamp = await coordinator.oracle.next()
-        while await _is_kept(coordinator, timestamp):
+        while await ends_well(coordinator.past(timestamp, await coordinator.oracle.next()), "72000"):
             if loop.time() > self._judged_at + COLLECTED_SECONDS:
                 return [*self._wrong, "garbage is not collected"]
             await self._raise_counter(session)
@@ -102,13 +100,3 @@ class Moments:
         if not await keys.collect(GC_RETENTION_SECONDS * 1_000_000 // 2):
             self._wrong.append("old commit keys are not collected")
         return self._wrong
-
-
-async def _is_kept(coordinator: Coordinator, timestamp: Timestamp) -> bool:
-    try:
-        await coordinator.past(timestamp, await coordinator.oracle.next())
-    except DatabaseError as error:
-        if error.sqlstate != "72000":
-            raise
-        return False
-    return True

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from shardforge.sim.clients import Client, rows_of
-from shardforge.sim.workloads.queue import LEVELS
+from shardforge.sim.clients import LEVELS, Client, rows_of
 from shardforge.sql.session.session import Session
 
 CUSTOMERS = 4

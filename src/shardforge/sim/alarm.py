@@ -1,0 +1,45 @@
+"""A server's alarm in a simulation. A seeded count of calls takes the place of its timer.
+
+The count depends on the build and on what the process has cached, so only a new process plays such a run again.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from math import inf
+from random import Random
+from types import FrameType
+
+from shardforge.adapters.alarm import may_stop
+from shardforge.scheduler.slices import Scheduler
+
+CALLS_A_SLICE = 400
+"""The mean number of calls before the alarm rings. Binding and planning a short statement take some thousands."""
+
+
+class CountingAlarm:
+    """Stops the preemptible work of a scheduler after a seeded number of calls, as soon as `may_stop` allows it."""
+
+    def __init__(self, scheduler: Scheduler, seed: int, stops: Counter[str]) -> None:
+        self._scheduler = scheduler
+        self._dice = Random(seed)
+        self._stops = stops
+        self._calls_left = 0.0
+
+    def set(self) -> None:
+        """Begin to count. The scheduler calls this whenever preemptible work goes on."""
+        self._calls_left = self._dice.expovariate(1 / CALLS_A_SLICE)
+        sys.setprofile(self._look)
+
+    def _look(self, frame: FrameType, event: str, _argument: object) -> None:
+        scheduler = self._scheduler
+        if scheduler.running is None:
+            sys.setprofile(None)
+        elif event == "call":
+            self._calls_left -= 1
+            if self._calls_left < 0 and scheduler.is_on_stack() and may_stop(frame):
+                self._stops[frame.f_globals["__name__"]] += 1
+                sys.setprofile(None)
+                scheduler.ends = -inf
+                sys.call_tracing(scheduler.yield_point, ())  # else no other work would be counted until this goes on

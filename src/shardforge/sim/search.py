@@ -1,0 +1,60 @@
+"""Runs many seeds on several cores. Limits are fixed at import, so each seed gets a new interpreter.
+
+A run therefore inherits nothing from another, and the command that plays it again is the one that has run.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+
+from shardforge import limits
+from shardforge.sim.options import chosen_limits
+
+RUN_SECONDS_MAX = 1800
+"""Virtual time bounds every wait, so only a loop that never yields takes this much real time."""
+
+
+def search(
+    seeds: Iterable[int],
+    seconds: float,
+    jobs: int,
+    show: Callable[[str], None],
+    flags: Sequence[str] = (),
+    python: Sequence[str] = (sys.executable,),
+) -> list[int]:
+    """Run seeds, `jobs` at a time, and begin none after `seconds`. Return those that have failed."""
+
+    def passes(seed: int) -> bool:
+        choice = limits.CHOICE or chosen_limits(seed)
+        command = ["shardforge", "sim", "--mixed", "--seed", str(seed), *flags]
+        passed, output = _run([*python, "-m", *command], {**os.environ, limits.VARIABLE: choice})
+        show(output if passed else f"{output}\nFAILED: {limits.VARIABLE}={shlex.quote(choice)} {shlex.join(command)}")
+        return passed
+
+    end = time.monotonic() + seconds
+    runs: dict[Future[bool], int] = {}
+    with ThreadPoolExecutor(jobs) as pool:
+        for seed in seeds:
+            runs[pool.submit(passes, seed)] = seed
+            if len(running := [run for run in runs if not run.done()]) >= jobs:
+                wait(running, return_when=FIRST_COMPLETED)
+            if time.monotonic() >= end:
+                break
+    failed = [seed for run, seed in runs.items() if not run.result()]
+    show(f"{len(runs)} runs, {len(failed)} failed")
+    return failed
+
+
+def _run(command: list[str], env: dict[str, str]) -> tuple[bool, str]:
+    try:
+        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=RUN_SECONDS_MAX, check=False)
+    except subprocess.TimeoutExpired:
+        return False, f"a run has not ended within {RUN_SECONDS_MAX} s"
+    # Without a report, the process has crashed. With one, stderr has only the nodes' warnings.
+    return not done.returncode, done.stdout.rstrip() or f"{done.stderr[-4000:]}exit code {done.returncode}"

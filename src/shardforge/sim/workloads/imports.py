@@ -1,0 +1,209 @@
+"""A client imports random rows into a table of random columns, and then migrates it, while the others read.
+
+It knows the rows that it has sent, and must find exactly these after each statement, in a block or outside.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import count, pairwise
+from random import Random
+from typing import Final, NamedTuple
+
+from shardforge.sim.clients import Client, copy_in, rows_of, succeeds
+from shardforge.sql.copy.binary import HEADER, TRAILER
+from shardforge.sql.session.session import Session
+
+ROWS: Final = (5, 40)
+READS_MAX: Final = 20
+READ_PAUSE_SECONDS_MAX: Final = 0.005
+PAUSE_SECONDS_MAX: Final = 1.0
+
+
+class Kind(NamedTuple):
+    """A type, values as it prints them, and their binary form. `index`: the method that suits it."""
+
+    name: str
+    values: Sequence[str]
+    pack: Callable[[str], bytes] | None = None
+    index: str = "btree"
+
+
+INTEGER: Final = Kind("int", ("0", "-7", "2147483647"), lambda text: struct.pack("!i", int(text)))
+KINDS: Final = (
+    INTEGER,
+    Kind("float8", ("0", "1.5", "-2e-40", "NaN"), lambda text: struct.pack("!d", float(text))),
+    Kind("text", ("", "a\tb", "two\nlines", 'a "b", c', "back\\slash", "größer", "long" * 99), str.encode),
+    Kind("varchar(5)", ("a", "bb", "ccccc"), str.encode),
+    Kind('text COLLATE "en-x-icu"', ("a", "B", "é"), str.encode),
+    Kind("bool", ("true", "false"), lambda text: bytes([text == "true"])),
+    Kind("bytea", ("\\x", "\\x00ff"), lambda text: bytes.fromhex(text[2:])),
+    Kind("uuid", ("a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11",), lambda text: bytes.fromhex(text.replace("-", ""))),
+    Kind("jsonb", ('{"a": [1, 2.50], "bb": null}', '"x"', '{"a": 1}'), lambda text: b"\1" + text.encode(), "gin"),
+    Kind("mood", ("sad", "glad"), str.encode),
+    Kind("numeric", ("0", "-1.50", "0.00000001")),
+    Kind("numeric(6, 2)", ("1.00", "-1234.56")),
+    Kind("date", ("2024-02-29", "1999-12-31", "infinity")),
+    Kind("timestamp", ("2024-02-29 12:00:00", "1969-01-01 00:00:00.25")),
+    Kind("timestamptz", ("2024-02-29 12:00:00+00",)),
+    Kind("int[]", ("{}", "{1,2}", "{2,NULL}"), index="gin"),
+)
+DEFAULTS: Final = {
+    "serial": "drawn",
+    "bigint GENERATED ALWAYS AS IDENTITY (INCREMENT 3)": "(drawn + 2) / 3.0",
+    "int DEFAULT nextval('numbers')": "drawn",
+    "bigint DEFAULT -nextval('numbers')": "-drawn",
+    "bigint DEFAULT nextval('numbers') * 10": "drawn / 10.0",
+    "int GENERATED ALWAYS AS (id * 2) STORED": "drawn / 2.0",
+    "text DEFAULT upper('x')": "id * (drawn = 'X')::int",
+}
+"""A column that no COPY names, and an expression of it that gives rising whole numbers above 0."""
+LAYOUTS: Final = (")", ", PRIMARY KEY (id))", ", UNIQUE (id)) WITH (sharding = 'range')", ", CHECK (id > 0))")
+MIGRATIONS: Final = {
+    "CREATE INDEX ON {t} USING {index} (a)": "",
+    "CREATE INDEX ON {t} (b DESC, id)": "",
+    "CREATE UNIQUE INDEX ON {t} (id)": "",
+    "CREATE INDEX ON {t} ((id % 3)) WHERE b IS NOT NULL": "",
+    "CREATE INDEX ON {t} (halved(id::int))": "",
+    "ALTER TABLE {t} ALTER c TYPE text": "",
+    "ALTER TABLE {t} ALTER n TYPE bigint USING n::bigint": "",
+    "ALTER TABLE {t} ALTER n TYPE numeric": "",
+    "ALTER TABLE {t} ADD added serial": "",
+    "ALTER TABLE {t} SET (sharding = 'range')": "",
+    "ALTER TABLE {t} ALTER id SET NOT NULL, ADD CHECK (halved(id) >= 0)": "",
+    "ALTER TABLE {t} ADD UNIQUE (id), ADD FOREIGN KEY (id) REFERENCES {t} (id)": "",
+    "ALTER TABLE {t} ADD EXCLUDE (id WITH =)": "",
+    "CREATE TABLE {t}_new AS TABLE {t}; DROP TABLE {t}; ALTER TABLE {t}_new RENAME TO {t}": "",
+    "UPDATE {t} SET b = b; ANALYZE {t}": "",
+    "CREATE UNIQUE INDEX ON {t} ((id % 4))": "23505",
+    "ALTER TABLE {t} ADD CHECK (id <> 5)": "23514",
+    "ALTER TABLE {t} ADD FOREIGN KEY (id) REFERENCES shelf": "23503",
+    "ALTER TABLE {t} ALTER n TYPE int USING 1 / (id - 5)": "22012",
+}
+"""Statements that leave the rows' texts as they are, each with the SQLSTATE by which it must fail, if any."""
+_SCHEMA: Final = (
+    "CREATE TYPE mood AS ENUM ('sad', 'glad')",
+    "CREATE SEQUENCE numbers",
+    "CREATE FUNCTION halved(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN n / 2; END'",
+    "CREATE TABLE shelf (id int PRIMARY KEY)",
+    "INSERT INTO shelf VALUES (1), (2), (3)",
+)
+_ESCAPES: Final = str.maketrans({"\\": "\\\\", "\t": "\\t", "\n": "\\n"})
+
+Row = tuple[str | None, ...]
+
+
+class Imports:
+    """Each import has a table of its own, which stays for a while, so that backups and checks meet it."""
+
+    def __init__(self) -> None:
+        self._wrong: list[str] = []
+        self._numbers = count()
+        self._tables: list[str] = []
+        self._is_proven = False
+        self._loading = asyncio.Event()
+
+    async def prepare(self, session: Session) -> None:
+        """The objects that the tables use."""
+        if await rows_of(session, "SELECT to_regclass('shelf') IS NULL") == [(True,)]:
+            for statement in ("BEGIN", *_SCHEMA, "COMMIT"):
+                await session.execute(statement)
+
+    async def step(self, client: Client) -> None:
+        """The first client imports. Readers would cost most of a run, so they come only while rows are loaded."""
+        if client.number:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._loading.wait(), PAUSE_SECONDS_MAX)
+                await client.attempt(partial(self._read, client.random))
+            return
+        await asyncio.sleep(client.random.uniform(0, PAUSE_SECONDS_MAX))
+        table = f"import_{next(self._numbers)}"
+        await client.attempt(partial(self._import, table, client.random))
+        self._tables.append(table)
+        if len(self._tables) > 2:
+            await client.attempt(partial(rows_of, sql=f"DROP TABLE IF EXISTS {self._tables.pop(0)}"))
+
+    async def _read(self, random: Random, session: Session) -> None:
+        for _ in range(READS_MAX):
+            if not self._loading.is_set():
+                return
+            if (found := await rows_of(session, "SELECT sum(id) FROM shelf")) != [(6,)]:
+                self._wrong.append(f"a reader beside a load has found {found}")
+            await asyncio.sleep(random.uniform(0, READ_PAUSE_SECONDS_MAX))
+
+    async def _beside_readers(self, load: Awaitable[bool]) -> bool:
+        self._loading.set()
+        try:
+            return await load
+        finally:
+            self._loading.clear()
+
+    async def _import(self, table: str, random: Random, session: Session) -> None:
+        form, default = random.choice(("text", "csv", "binary")), random.choice(list(DEFAULTS))
+        a, b, c = random.choices([kind for kind in KINDS if kind.pack or form != "binary"], k=3)
+        kinds, rows = (INTEGER, a, b, c), list[Row]()
+
+        async def check(after: str) -> None:
+            query = f"SELECT {DEFAULTS[default]}, id::text, n::text, a::text, b::text, c::text FROM {table} t"
+            found = await rows_of(session, f"{query} WHERE id > 0 ORDER BY t.id")
+            if [row[1:] for row in found] != rows:
+                odd = [row for row in found if row[1:] not in rows]
+                self._wrong.append(f"after {after}, {len(found)} of {len(rows)} rows are seen; not sent: {odd[:1]}")
+            if any(later % 1 or later <= earlier for earlier, later in pairwise([0, *(row[0] for row in found)])):
+                self._wrong.append(f"after {after}, a column {default} has wrong values")
+
+        if in_block := random.random() < 0.6:
+            await session.execute("BEGIN")
+            await session.execute("SET LOCAL enable_seqscan = off")
+        columns = f"id int, n int, a {a.name}, b {b.name}, c {c.name}, drawn {default}"
+        await session.execute(f"CREATE TABLE {table} ({columns}{(layout := random.choice(LAYOUTS))}")
+        command = f"COPY {table} (id, n, a, b, c) FROM STDIN (FORMAT {form})"
+        for _ in range(random.randint(1, 2)):
+            ids = [*range(len(rows) + 1, len(rows) + 1 + random.randint(*ROWS))]
+            if has_duplicate := "(id)" in layout and random.random() < 0.15:
+                ids.append(random.randint(1, ids[-1]))
+            sent = [(str(one), *(random.choice([*kind.values, None]) for kind in kinds)) for one in ids]
+            data = _encoded(form, (INTEGER, *kinds), sent)
+            if await self._beside_readers(copy_in(session, command, data, random)) == has_duplicate:
+                self._wrong.append(f"{command} has {'missed' if has_duplicate else 'invented'} a duplicate key")
+            if has_duplicate:
+                return
+            rows += sent
+            await check(command)
+        for migration, sqlstate in random.sample(list(MIGRATIONS.items()), random.randint(0, 4)):
+            for statement in migration.format(t=table, index=a.index).split("; "):
+                if await succeeds(session, statement, sqlstate) and sqlstate:
+                    self._wrong.append(f"{statement} has not failed")
+            if sqlstate and in_block:
+                return
+            await check(migration)
+        if in_block:
+            await session.execute("COMMIT")
+            await check("COMMIT")
+        self._is_proven = True
+
+    async def judge(self, session: Session) -> list[str]:
+        """The anomalies so far. If the faults have let no import end, one does now."""
+        while not self._is_proven:
+            await self._import(f"import_{(number := next(self._numbers))}", Random(number), session)
+            await session.execute("ROLLBACK")
+        return self._wrong
+
+
+def _encoded(form: str, kinds: Sequence[Kind], rows: Sequence[Row]) -> bytes:
+    if form == "binary":
+        return HEADER + b"".join(len(row).to_bytes(2) + b"".join(map(_packed, kinds, row)) for row in rows) + TRAILER
+    if form == "csv":
+        lines = [",".join("" if one is None else '"' + one.replace('"', '""') + '"' for one in row) for row in rows]
+    else:
+        lines = ["\t".join("\\N" if one is None else one.translate(_ESCAPES) for one in row) for row in rows]
+    return "".join(f"{line}\n" for line in lines).encode()
+
+
+def _packed(kind: Kind, text: str | None) -> bytes:
+    assert kind.pack is not None, "chosen for that"
+    return b"\xff" * 4 if text is None else len(data := kind.pack(text)).to_bytes(4) + data
