@@ -28,13 +28,16 @@ from tests.raft_logs import contents, entries, refused, reopened, segments, unsy
 def test_a_bit_flip_anywhere_below_the_mark_is_damage(tmp_path: Path) -> None:
     write_log(tmp_path, entries(1, 3), entries(3, 5))
     segment = segments(tmp_path)[0]
-    data = segment.read_bytes()
+    data, running = segment.read_bytes(), RaftLog.open(tmp_path)
     for at in range(len(data)):
         flipped = bytearray(data)
         flipped[at] ^= 0x04
         segment.write_bytes(flipped)
         error = refused(tmp_path)
         assert str(segment) in error.message
+        with pytest.raises(StorageError, match="damaged"):
+            next(running.checks())(len(data))
+    running.close()
     segment.write_bytes(data)
     RaftLog.open(tmp_path).close()
 

@@ -2,12 +2,15 @@
 
 import errno
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from shardforge.errors import StorageError
+from shardforge.sim.files import SimFiles
 from shardforge.storage.files import NoSpaceError, OsFiles
 from shardforge.storage.wal.log import RaftLog
+from shardforge.storage.wal.recovery import segments_in
 from tests.raft_logs import (
     SEGMENT_SIZE_SMALL,
     FaultyFiles,
@@ -94,3 +97,16 @@ def test_a_log_goes_on_in_a_full_segment_when_there_is_no_room_for_another(
     log = reopened(log, tmp_path)
     assert log.last_index == 9
     log.close()
+
+
+def test_a_log_writes_no_more_to_a_segment_whose_successor_has_its_name() -> None:
+    files = SimFiles("disk", Random(0))
+    log = RaftLog.open(Path("/"), files, segment_size=SEGMENT_SIZE_SMALL)
+    refusals = [errno.ENOSPC]
+    files.fails = lambda: refusals.pop() if refusals and len(segments_in(files, Path("/"))) > 1 else None
+    log.append([(1, 1, b"x" * SEGMENT_SIZE_SMALL)])
+    with pytest.raises(StorageError, match="No space"):
+        log.sync()
+    with pytest.raises(StorageError, match="out of use"):
+        log.append([(2, 1, b"a start would not read this")])
+    assert RaftLog.open(Path("/"), files).last_index == 1

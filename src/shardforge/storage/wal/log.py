@@ -49,6 +49,7 @@ from shardforge.storage.wal.format import (
     pack_record_head,
     records,
     unpack_entry,
+    unpack_header,
     unpack_record,
 )
 from shardforge.storage.wal.index import LogIndex, Place, run_at
@@ -137,6 +138,9 @@ class RaftLog:
         except OSError as error:
             log.close()
             raise failure(error, f"open the log {folder}") from error
+        except StorageError:
+            log.close()
+            raise
         return log
 
     def _recover(self) -> None:
@@ -191,7 +195,11 @@ class RaftLog:
         self._files.sync_folder(self._folder)
 
     def _create_segment(self, previous: Mark, position: _Position, entries: Sequence[_Change] = ()) -> None:
-        """Write a segment whole, sync it, and only then give it its name."""
+        """Write a segment whole, sync it, and only then give it its name.
+
+        After an OSError nothing has changed. A StorageError puts the log out of use, because the segment has its name:
+        a start would read the one before it only up to `previous`.
+        """
         files, sequence = self._files, self._sequence + 1
         changes = [
             _Change(START, pack_position(*position.last)),
@@ -208,14 +216,22 @@ class RaftLog:
             files.write(descriptor, data, 0)
             files.sync(descriptor)
             files.rename(draft, path)
-            files.sync_folder(self._folder)
         except OSError:
             files.close(descriptor)
+            with contextlib.suppress(OSError):  # then opening the log removes it
+                files.remove(draft)
             raise
-        if self._descriptor >= 0:
-            files.truncate(self._descriptor, previous.offset)
-            files.close(self._descriptor)
-        self._descriptor, self._reserved_end = descriptor, 0
+        former, self._descriptor, self._reserved_end = self._descriptor, descriptor, 0
+        try:
+            files.sync_folder(self._folder)
+            if former >= 0:
+                files.truncate(former, previous.offset)
+            files.write(self._mark_descriptor, pack_mark(Mark(sequence, len(data))), 0)
+        except OSError as error:
+            raise self._give_up(error) from error
+        finally:
+            if former >= 0:
+                files.close(former)
         with self._state:
             self._sequence = sequence
             self._segments[sequence] = len(data)
@@ -224,7 +240,6 @@ class RaftLog:
                 if change.entry:
                     self._index.placed(change.entry, sequence, offset, change.size)
                 offset += change.size
-        files.write(self._mark_descriptor, pack_mark(Mark(sequence, len(data))), 0)
 
     def close(self) -> None:
         """Release the files, after a sync under way. Does not sync itself."""
@@ -323,6 +338,7 @@ class RaftLog:
         whole = HEADER_SIZE
         for record in records(data, sequence):
             whole = record.end
+        whole = whole if unpack_header(data) else 0
         if whole < end and sequence in self._segments:
             self.damage = DamageError(f"the log is damaged: {path} at offset {whole}: a record cannot be read")
             raise self.damage
@@ -493,10 +509,8 @@ class RaftLog:
             try:
                 self._create_segment(Mark(sequence, end), position)
             except OSError as error:
-                if not is_full(error):
+                if not is_full(error):  # else this one grows a little more
                     raise
-                with contextlib.suppress(FileNotFoundError):
-                    self._files.remove(self._path(sequence + 1).with_suffix(".draft"))  # this one grows a little more
 
     @property
     def room(self) -> int:
