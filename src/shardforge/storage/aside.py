@@ -19,7 +19,13 @@ BYTES_MAX: Final = 256 << 20
 
 
 def put_aside(files: Files, shard: Path, damaged: Path, reason: str) -> Path:
-    """Move a replica's closed folder to `damaged`, with the reason in a file; after a crash it is here or there."""
+    """Move a replica's closed folder to `damaged`, with the reason in a file; after a crash it is here or there.
+
+    After a failure it may be called again.
+    """
+    if not files.exists(shard):
+        files.sync_folder(shard.parent)
+        return damaged
     target = _free_name(files, damaged, shard.name)
     files.rename(shard, target)
     files.sync_folder(shard.parent)

@@ -336,7 +336,7 @@ class DataDirectory:
 
     def shard_ids(self) -> list[int]:
         """The shards that are here, ascending."""
-        names = [folder.name for folder in matching(self.files, self.shards, "shard_*")]
+        names = [folder.name for folder in matching(self.files, self.shards, "shard_*[0-9]")]
         return sorted(int(name.removeprefix("shard_")) for name in names)
 
     def create_shard(self, metadata: ShardMetadata) -> ShardFolder:
@@ -350,8 +350,7 @@ class DataDirectory:
     def draft_shard(self, metadata: ShardMetadata) -> tuple[ShardFolder, Path]:
         """Begin a shard whose engine's folder, the second result, somebody else makes; `place_shard` ends it."""
         draft = ShardFolder(self.shard(metadata.id).path.with_suffix(".draft"))
-        if self.files.exists(draft.path):
-            self.files.remove_folder(draft.path)
+        self._remove_leftover(draft.path)
         for path in (draft.path, draft.wal):
             self.files.make_folder(path)
         self._write_metadata(draft, replace(metadata, data=DATA))
@@ -366,12 +365,18 @@ class DataDirectory:
         self.files.sync_folder(self.shards)
 
     def remove_shard(self, shard_id: int) -> None:
-        """Remove a shard whose engine and log are closed; after a crash it is here whole or gone."""
+        """Remove a closed shard; after a crash it is here whole or gone. After a failure it may be called again."""
         path = self.shard(shard_id).path
         removed = path.with_name(path.name + ".removed")
-        self.files.rename(path, removed)
+        if self.files.exists(path):
+            self._remove_leftover(removed)
+            self.files.rename(path, removed)
         self.files.sync_folder(self.shards)
-        self.files.remove_folder(removed)
+        self._remove_leftover(removed)
+
+    def _remove_leftover(self, folder: Path) -> None:
+        if self.files.exists(folder):
+            self.files.remove_folder(folder)
 
     def put_aside(self, shard_id: int, reason: str) -> Path:
         """Take a damaged shard, whose engine and log are closed, out of use; where it is kept for people."""

@@ -215,7 +215,12 @@ class DiskFiles(ShardFiles):
         self._files = directory.files
         self._note = self._folder.path / KEPT
         self._chosen: Engine | None = None
-        """The staged engine that metadata.toml has named last. Its folder must not be removed."""
+        """The staged engine that metadata.toml has named last."""
+        self._offered: Engine | None = None
+        """The staged engine that it may name, even if its write has failed. Its folder must not be removed."""
+        self._child: DiskFiles | None = None
+        """The files of the last split's child."""
+        self._was_opened = False
 
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
@@ -233,6 +238,7 @@ class DiskFiles(ShardFiles):
         except BaseException:
             log.close()
             raise
+        self._was_opened = True
         return engine, log
 
     def renew(self, engine: Engine) -> Engine:
@@ -260,7 +266,7 @@ class DiskFiles(ShardFiles):
         if staged.damage is not None:
             self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
         staged.close()
-        if staged is not self._chosen:
+        if staged is not self._offered:
             with suppress(OSError):  # what stays is removed at the next start
                 self._files.remove_folder(self._engines.folder_of(staged))
 
@@ -288,6 +294,7 @@ class DiskFiles(ShardFiles):
             staged.flush()
             if old.damage is not None:
                 self._directory.keep_damaged(self._shard, self._engines.folder_of(old), str(old.damage))
+            self._offered = staged
             self._directory.use_folder(self._engines.folder_of(staged), installing=installing)
             self._chosen = staged
         self._engines.retire(old)
@@ -378,7 +385,10 @@ class DiskFiles(ShardFiles):
         """Make the child's folder beside the parent's, from a checkpoint."""
         child = division.child
         if self._files.exists(self._directory.shard(child.id).path):
-            return None
+            if self._child is None or self._child._shard != child.id or self._child._was_opened:
+                return None
+            self._files.sync_folder(self._directory.shards)  # the disk has failed since the child got its name
+            return self._child
         draft, data = self._directory.draft_shard(metadata_of(child))
         self._engines.checkpoint(engine, data)
         log = RaftLog.open(draft.wal, self._files)
@@ -390,8 +400,9 @@ class DiskFiles(ShardFiles):
         finally:
             forked.close()
             log.close()
+        self._child = DiskFiles(self._directory, child.id, self._engines)
         self._directory.place_shard(child.id)
-        return DiskFiles(self._directory, child.id, self._engines)
+        return self._child
 
     def _finish_install(self, log: ShardLog, engine: Engine) -> None:
         """Let the log begin behind the engine of a snapshot."""
