@@ -280,7 +280,7 @@ async def run_ahead(how: Callable[[Cluster, Rows], Awaitable[None]], cluster: Cl
     await rows.add()
     assert lead_us(cluster) > DAYS - 60 * SECOND
     client, store = await cluster.session(1), cluster[1].store
-    keys = CommitKeyCollector(store.coordinator, cluster[1].clock)
+    keys = CommitKeyCollector(store.coordinator)
     assert await client.value("SELECT wal_status FROM pg_replication_slots") == "reserved", "the slot has expired"
     assert "backup" in await store.protected_timestamps.rows(), "the hold has expired"
     assert not await keys.collect(RETENTION_US), "commit keys have expired"

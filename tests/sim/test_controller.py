@@ -38,5 +38,5 @@ def report_of(seed: int) -> Report:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_supervisor_that_fails_while_it_is_ended_is_reported_and_ends(seed: int) -> None:
     [violation] = report_of(seed).violations
-    assert violation.startswith("the cluster's controller ended")
+    assert violation.startswith('the job "splits" has failed')
     assert "a mistake" in violation

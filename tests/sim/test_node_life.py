@@ -210,5 +210,5 @@ def test_a_failure_to_begin_is_told_and_the_next_attempt_serves(monkeypatch: pyt
         await (await cluster.session(1)).run(*TABLE)
 
     monkeypatch.setattr(Incarnation, "begin", failing)
-    with pytest.raises(RuntimeError, match="could not serve"):
+    with pytest.raises(RuntimeError, match='"incarnations" has failed'):
         run_scene(scene, nodes=1)

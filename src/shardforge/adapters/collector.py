@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from shardforge.adapters.cycles import free_frozen_cycles
 from shardforge.scheduler.heap import resident_bytes
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.host.rest import in_step
 
@@ -130,14 +131,19 @@ class Searches:
         return (has_grown and not busy) or use.worked - least.worked > WORK_SECONDS_A_BLOCK * least.blocks
 
 
-async def keep_frozen_garbage_small(roots: Iterable[object], is_busy: Callable[[], bool]) -> None:
-    """Search whenever it is due, until cancelled. The modules, the tasks and `roots` should reach most that lives."""
+def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool]) -> Job:
+    """The job that searches whenever it is due. The modules, the tasks and `roots` should reach most that lives."""
     searches = Searches(Use.now())
-    while True:
+
+    async def wait() -> None:
         await asyncio.sleep(in_step(time.time_ns() // 1000, SAMPLE_SECONDS))
-        if not searches.is_due(Use.now(), busy=is_busy()):
-            continue
-        began = time.monotonic()
-        freed = await run_preemptible(free_frozen_cycles, [sys.modules, *roots, *asyncio.all_tasks()])
-        log.debug("a search of %.1f s has freed %d frozen objects", time.monotonic() - began, freed)
-        searches = Searches(Use.now())
+
+    async def search_if_due() -> None:
+        nonlocal searches
+        if searches.is_due(Use.now(), busy=is_busy()):
+            began = time.monotonic()
+            freed = await run_preemptible(free_frozen_cycles, [sys.modules, *roots, *asyncio.all_tasks()])
+            log.debug("a search of %.1f s has freed %d frozen objects", time.monotonic() - began, freed)
+            searches = Searches(Use.now())
+
+    return Job("frozen garbage", Lifetime.PROCESS, search_if_due, wait, backoff=(SAMPLE_SECONDS, 300.0))

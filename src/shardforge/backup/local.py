@@ -34,9 +34,10 @@ from shardforge.backup.cluster import (
 )
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
 from shardforge.encoding.keys import meta_key, prefix_end
-from shardforge.errors import ConsensusError, DatabaseError, QueryError
+from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
@@ -293,21 +294,23 @@ class LocalCluster:
         await put_locked(transaction, writes)
         self._forget(name)
 
-    async def cancel_abandoned(self) -> None:
-        """At the controller: remove what restores have left that nobody goes on with; until cancelled."""
+    def job(self) -> Job:
+        """The job that removes what restores have left that nobody goes on with."""
         clock, lull = self._instance.clock, Lull(longest_seconds=10 * TICK_SECONDS)
-        while True:
+
+        async def wait() -> None:
             await clock.sleep(TICK_SECONDS)
-            if lull.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
-                continue  # a look takes a timestamp, whose entry would end the rest of all nodes
-            try:
-                for name, state in (await self._states()).items():
-                    lull.end()
-                    if self._coordinator.oracle.has_expired(state.renewed, state.expires_us):
-                        await transact(self._coordinator, partial(self._expire, name, state))
-                        self._catalog.purge_wanted.set()
-            except DatabaseError as error:
-                log.debug("restores that were given up stay for now: %s", error)
+            while lull.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
+                await clock.sleep(TICK_SECONDS)  # a round takes a timestamp, whose entry would wake all nodes
+
+        async def cancel_abandoned() -> None:
+            for name, state in (await self._states()).items():
+                lull.end()
+                if self._coordinator.oracle.has_expired(state.renewed, state.expires_us):
+                    await transact(self._coordinator, partial(self._expire, name, state))
+                    self._catalog.purge_wanted.set()
+
+        return Job("abandoned restores", Lifetime.CONTROLLER, cancel_abandoned, wait)
 
     async def _expire(self, name: str, state: _State, transaction: Transaction) -> None:
         if await _locked_state(transaction, name) == state:

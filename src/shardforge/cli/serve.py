@@ -15,7 +15,7 @@ import uvloop
 
 from shardforge import limits
 from shardforge.adapters.alarm import Alarm
-from shardforge.adapters.collector import collection_times, keep_collections_short, keep_frozen_garbage_small
+from shardforge.adapters.collector import collection_times, frozen_garbage_job, keep_collections_short
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.logs import speak_early
 from shardforge.adapters.long_turns import LongTurns
@@ -25,8 +25,9 @@ from shardforge.config.values import is_wildcard
 from shardforge.node import Node
 from shardforge.node.memory import is_busy
 from shardforge.scheduler import metering, yielding
-from shardforge.scheduler.heap import keep_trimmed, resident_bytes
+from shardforge.scheduler.heap import resident_bytes, trimming_job
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
+from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.functions.registry import load_in_steps
 
@@ -55,12 +56,12 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
 
 async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> bool:
     keep_collections_short()
-    node, stopping = make(), asyncio.Event()
+    node, stopping, tasks = make(), asyncio.Event(), Tasks()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
     loop.add_signal_handler(signal.SIGHUP, lambda: node.live.read_again())
-    stopped = asyncio.create_task(stopping.wait(), name="signals")
+    stopped = tasks.spawn(stopping.wait(), name="signals")
     starting = asyncio.create_task(node.start(), name="start")
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)
     if not starting.done() and node.host is None:  # it waits for its cluster, perhaps for ever
@@ -71,12 +72,12 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
     assert node.admitting is not None, "started"
-    warned = asyncio.create_task(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
+    tasks.spawn(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
     assert node.lifecycle is not None, "started"
     budget = node.lifecycle.budget
     metering.use(metering.Meter(budget, resident_bytes))
-    trimmed = asyncio.create_task(keep_trimmed(budget.limit, partial(is_busy, budget)), name="heap")
-    searched = asyncio.create_task(keep_frozen_garbage_small([node], partial(is_busy, budget)), name="frozen garbage")
+    node.jobs.start(trimming_job(budget.limit, partial(is_busy, budget)), tasks)
+    node.jobs.start(frozen_garbage_job([node], partial(is_busy, budget)), tasks)
     if node.machine is None:
         host, port = node.address
         shown = "127.0.0.1" if is_wildcard(host) else host
@@ -89,8 +90,8 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
             await yield_now()
         await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
     left = not stopped.done()
-    for task in (stopped, dismissed, warned, trimmed, searched):
-        task.cancel()
+    dismissed.cancel()
+    tasks.cancel()
     await node.stop()
     if not left or dismissed.result() is not None:
         return False

@@ -6,12 +6,10 @@ others have given up on (locks, caches, reserved numbers, plans) can outlive it.
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from shardforge.config import ColumnsConfig
 from shardforge.config.live import LiveConfig
@@ -19,11 +17,10 @@ from shardforge.config.loading import first_password
 from shardforge.config.memory import apportioned, plan_copies_max, plans_max
 from shardforge.ids import NodeId
 from shardforge.node.standby import replayed_us
-from shardforge.node.unreadable import tell_unreadable
+from shardforge.node.unreadable import unreadable_job
 from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.cleanup import undone_by
-from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.authentication import SUPERUSER
 from shardforge.shard.services import ShardServices
 from shardforge.sql.assembly import FEATURES, share
@@ -46,7 +43,7 @@ from shardforge.sql.session.shared.logs import Logs
 from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.statistics.examination import Examiner
 from shardforge.sql.statistics.renewal import Renewer
-from shardforge.sql.subscriptions.workers import run_subscriptions
+from shardforge.sql.subscriptions.workers import subscriptions_job
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.sql.virtual import virtual_tables
 from shardforge.storage.spill import SpillSpace
@@ -69,22 +66,17 @@ def _columnar(
     copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill, instance.budget)
     instance.budget.users["columns"] = lambda: copy.memory
     keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits, renewer.resting)
-    return ColumnarQueries(copy, instance.telemetry, keeper.run(), CopyService(copy, catalog, store.membership).run())
+    keeper.start(instance.tasks)
+    instance.tasks.spawn(CopyService(copy, catalog, store.membership).run(), "columnar service")
+    return ColumnarQueries(copy, instance.telemetry)
 
 
 class Incarnation:
     """One membership. Made by `begin`."""
 
-    def __init__(
-        self,
-        store: Store,
-        instance: Instance,
-        work: Mapping[str, Coroutine[Any, Any, None]],
-    ) -> None:
-        """`work`: what runs in the background, by name."""
+    def __init__(self, store: Store, instance: Instance) -> None:
         self.store = store
         self.instance = instance
-        self._work = [asyncio.create_task(one, name=name) for name, one in work.items()]
 
     @classmethod
     async def begin(
@@ -144,7 +136,7 @@ class Incarnation:
         instance.replayed_us = partial(replayed_us, instance)
         share(instance, store)
         look_after_orphans(instance, store, Session)
-        store.while_controller(partial(run_subscriptions, instance))
+        store.start(subscriptions_job(instance))
         saved = None if directory is None else directory / "vectors"
         instance.vectors = vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
         budget.users["transactions"] = lambda: store.coordinator.memory.used
@@ -156,15 +148,10 @@ class Incarnation:
         instance.renewer = renewer = Renewer(store, catalog, clock, examiner, enabled=config.sql.auto_analyze)
         if config.columns.enabled:
             instance.columnar = _columnar(instance, config.columns, store, workers, renewer, machine)
-        incarnation = cls(
-            store,
-            instance,
-            {
-                "purge": Purger(catalog, store).run(),
-                "statistics": renewer.run(),
-                "unreadable": tell_unreadable(host, instance, clock),
-            },
-        )
+        Purger(catalog, store).start(instance.tasks)
+        renewer.start(instance.tasks)
+        instance.start(unreadable_job(host, instance))
+        incarnation = cls(store, instance)
         await undone_by(LibraryChecks(instance).begin(), incarnation.end)
         await undone_by(incarnation._prepare_logins(), incarnation.end)
         return incarnation
@@ -183,7 +170,6 @@ class Incarnation:
 
     async def end(self) -> None:
         """Stop what works in the background. Sessions have been ended before."""
-        await cancel_all(self._work)
         await self.instance.end()
         await self.instance.catalog.close()
         await self.store.end()

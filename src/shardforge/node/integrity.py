@@ -64,8 +64,8 @@ class IntegrityChecks:
             raise ConsensusError(f"node {self._node} does not serve at present", hint="Try again in a moment.")
         self._last += 1
         check = IntegrityCheck(instance)
-        self._running[self._last] = check, instance.spawn(preemptible(check.run())), Signal()
-        _ = instance.spawn(self._end_when_abandoned(self._last))
+        self._running[self._last] = check, instance.tasks.spawn(preemptible(check.run())), Signal()
+        _ = instance.tasks.spawn(self._end_when_abandoned(self._last))
         return self._node, self._last
 
     async def _end_when_abandoned(self, number: int) -> None:

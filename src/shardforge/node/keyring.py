@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,7 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
-from shardforge.rpc.retry import Backoff, any_error, retry
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -81,16 +82,21 @@ class Keyring:
                 self.key = given
                 self._held.set()
 
+    def job(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> Job:
+        """The job that distributes the key."""
+        distribute = partial(self.distribute, coordinator, members, clock)
+        return Job("cluster key", Lifetime.CONTROLLER, distribute, None, backoff=(ROUND_SECONDS, ROUND_SECONDS))
+
     async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
         """Return when every member requires the cluster's key. Only the controller calls this."""
-        key = await self._stored(coordinator, clock, required=False)
+        key = await self._stored(coordinator, required=False)
         if not key.required:
             await self._give_to_all(key, members, clock)
-            key = await self._stored(coordinator, clock, required=True)
+            key = await self._stored(coordinator, required=True)
             log.info("all members hold the cluster key, and nodes without it are refused from now on")
         await self._give_to_all(key, members, clock)
 
-    async def _stored(self, coordinator: Coordinator, clock: Clock, *, required: bool) -> ClusterKey:
+    async def _stored(self, coordinator: Coordinator, *, required: bool) -> ClusterKey:
         """The key in the meta shard, which this node takes. The first controller stores its own, or a new one."""
         key = ClusterKey()
 
@@ -103,13 +109,8 @@ class Keyring:
             if row is None or key != found:
                 transaction.put(KEY_ROW, pack(key))
 
-        async def store() -> None:
-            await transact(coordinator, write)
-            await self._on_give(key)
-
-        await retry(
-            store, Backoff(ROUND_SECONDS, ROUND_SECONDS), clock, when=any_error("the cluster key is not stored yet")
-        )
+        await transact(coordinator, write)
+        await self._on_give(key)
         return key
 
     async def _give_to_all(self, key: ClusterKey, members: Callable[[], Sequence[Member]], clock: Clock) -> None:

@@ -23,7 +23,7 @@ from shardforge.backup.standby.source import OpenFollowed, open_source
 from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
 from shardforge.config.live import LiveConfig
-from shardforge.errors import DatabaseError, TransactionError
+from shardforge.errors import TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
@@ -37,13 +37,14 @@ from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.cleanup import outlast
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.services import ShardServices
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
-RETRY_SECONDS: Final = 1.0
+BACKOFF: Final = (1.0, 1.0)
 TICK_SECONDS: Final = 0.5
 """How often the lease is looked at. Ticks are counted rather than seconds, so a pause of this process counts once."""
 STANDBY_TICKS: Final = 2
@@ -149,7 +150,7 @@ class Lifecycle:
         peering.calls.serve(ANNOUNCE, self._on_announce)
         self._leaders = ShardLeaders(services, peering.calls, blocking)
         self._supervisor: Supervisor | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
         self._closing: asyncio.Task[None] | None = None
         self._first: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         """The outcome of the first attempt to begin an incarnation."""
@@ -172,7 +173,8 @@ class Lifecycle:
         self.services.start()
         self._links.start()
         self.stale_reads.start()
-        self._task = asyncio.create_task(self._run(), name="incarnations")
+        job = Job("incarnations", Lifetime.PROCESS, self._join, self._serve, at_once=True, backoff=BACKOFF)
+        self._host.jobs.start(job, self._tasks)
 
     async def first_incarnation(self) -> None:
         """Return when this node serves for the first time. Raises DatabaseError when it cannot."""
@@ -188,32 +190,33 @@ class Lifecycle:
 
     # ---- incarnations ----------------------------------------------------------------------------
 
-    async def _run(self) -> None:
-        while True:
-            try:
-                await self._serve_once()
-            except Exception as error:  # whatever it is: a node that gave up would still lead its shards
-                log.error("could not serve: %s", error, exc_info=not isinstance(error, DatabaseError))
-                self._attempted(error)
-                self._host.resign_where_damaged()
-                await self._clock.sleep(RETRY_SECONDS)
+    async def _join(self) -> None:
+        try:
+            await self._begin_serving()
+        except Exception as error:
+            self._attempted(error)
+            self._host.resign_where_damaged()
+            raise
 
-    async def _serve_once(self) -> None:
+    async def _serve(self) -> None:
+        if self.incarnation is not None:
+            await self._end(await self._watch(self.incarnation.store))
+
+    async def _begin_serving(self) -> None:
         await self._end("this node has met an internal error")  # only an error leaves an incarnation behind
         await self._wait_while_excluded()
         incarnation = await self._begin_unless_excluded()
         if incarnation is not None:
             log.info("this node has joined the others, and serves")
-            incarnation.store.while_controller(partial(self._control, incarnation.store))
+            self._supervise(incarnation.store)
             backups = LocalCluster(incarnation.instance)
             backups.serve()
-            incarnation.store.while_controller(backups.cancel_abandoned)
+            incarnation.store.start(backups.job())
             self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
-            incarnation.store.while_controller(self._backups.run)
-            incarnation.store.while_controller(Follower(incarnation.instance, self._open_followed).run)
+            incarnation.store.start(self._backups.job())
+            incarnation.store.start(Follower(incarnation.instance, self._open_followed).job())
             self._sessions.serve(incarnation.instance)
             self._attempted(None)
-            await self._end(await self._watch(incarnation.store))
 
     async def _wait_while_excluded(self) -> None:
         while self._links.excluded:
@@ -278,13 +281,13 @@ class Lifecycle:
             TransactionError(f"terminating connection because {why}", "57P01", hint="Connect again, to any node.")
         )
         await incarnation.end()
+        self._supervisor = None
 
     # ---- while it leads the meta shard -----------------------------------------------------------
 
-    async def _control(self, store: Store) -> None:
-        """Look after the cluster, until cancelled."""
-        log.info("this node leads the meta shard, and is the controller")
-        self._supervisor = supervisor = Supervisor(
+    def _supervise(self, store: Store) -> None:
+        """Look after the cluster whenever this node is the controller."""
+        self._supervisor = Supervisor(
             self._live,
             self._peering,
             store,
@@ -294,14 +297,8 @@ class Lifecycle:
             self._founders,
             lambda node: self._host.meta.group.hand_over(node),
         )
-        supervisor.start()
-        try:
-            await self._keyring.distribute(store.coordinator, self._members, self._clock)
-            await asyncio.Event().wait()
-        finally:
-            if self._supervisor is supervisor:
-                self._supervisor = None
-            await supervisor.stop()
+        store.start(self._supervisor.job())
+        store.start(self._keyring.job(store.coordinator, self._members, self._clock))
 
     def _members(self) -> Sequence[Member]:
         return () if self.controller is None else self.controller.members
@@ -321,7 +318,7 @@ class Lifecycle:
         return set(self.incarnation.store.membership.roster.values())
 
     async def _leave(self) -> None:
-        await cancel_all([self._task])
+        await self._tasks.stop()
         await self._end("this node stops")
 
     async def stop(self) -> None:

@@ -20,6 +20,7 @@ from shardforge.ids import NodeId
 from shardforge.node.reports import AddressBook
 from shardforge.node.sick_watch import SickWatch
 from shardforge.rpc.calls import Calls, Method
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.calls.messages import Leave
 from shardforge.shard.replica.replica import Replica
@@ -110,7 +111,8 @@ class LinkWatch:
 
     def start(self) -> None:
         """Begin to probe."""
-        _ = self._tasks.spawn(self._run())
+        job = Job("link probes", Lifetime.PROCESS, self._round, 0, backoff=(0.1, ROUND_SECONDS))
+        self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """Probe no more."""
@@ -127,13 +129,12 @@ class LinkWatch:
 
     # ---- probes ----------------------------------------------------------------------------------
 
-    async def _run(self) -> None:
-        while True:
-            self._probe_all()
-            await self._wait_for_answers()
-            self._end_round()
-            self._decide()
-            self._hand_over()
+    async def _round(self) -> None:
+        self._probe_all()
+        await self._wait_for_answers()
+        self._end_round()
+        self._decide()
+        self._hand_over()
 
     async def _wait_for_answers(self) -> None:
         now = self._services.client.now

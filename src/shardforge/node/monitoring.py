@@ -11,7 +11,8 @@ from shardforge.config.sections import AUTO_PORT
 from shardforge.errors import NetworkError
 from shardforge.node.metrics import asked_of
 from shardforge.node.safety import UNKNOWN
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.siblings import Siblings
 from shardforge.telemetry.counters import SAMPLE_SECONDS
@@ -31,7 +32,7 @@ class Monitoring:
         self.site: Site | None = None
         self._node = node
         self._siblings = siblings if node.config.cluster.processes_used > 1 else None
-        self._sampling: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
         self._stop_tracing: Callable[[], None] = lambda: None
 
     async def listen(self, gateway: Gateway, tls: ssl.SSLContext | None) -> None:
@@ -64,7 +65,7 @@ class Monitoring:
         node, monitoring = self._node, self._node.config.monitoring
         if self.site is not None and self._siblings is not None and node.machine:
             self._siblings.note_metrics_port(node.id, self.site.port)
-        self._sampling = asyncio.create_task(self._sample(), name="samples")
+        node.jobs.start(Job("metric samples", Lifetime.PROCESS, self._sample, 0), self._tasks)
         if monitoring.enable_tracing:
             from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
 
@@ -72,17 +73,15 @@ class Monitoring:
 
     async def _sample(self) -> None:
         """All processes read their counters at the same moments of the wall clock."""
-        clock = self._node.clock
-        while True:
-            now = clock.wall_us() / 1e6
-            moment = int(now // SAMPLE_SECONDS) + 1
-            await clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
-            self._node.telemetry.sample(moment)
+        now = self._node.clock.wall_us() / 1e6
+        moment = int(now // SAMPLE_SECONDS) + 1
+        await self._node.clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
+        self._node.telemetry.sample(moment)
 
     async def stop(self) -> None:
         """Close everything."""
-        await cancel_all([self._sampling])
+        await self._tasks.stop()
         if self.site is not None:
             await self.site.close()
         self._stop_tracing()
-        self.site, self._sampling, self._stop_tracing = None, None, lambda: None
+        self.site, self._stop_tracing = None, lambda: None

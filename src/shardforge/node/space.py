@@ -9,10 +9,10 @@ import asyncio
 import logging
 from functools import partial
 
-from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.ports import Blocking, Clock
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.host.host import Host
 from shardforge.shard.host.rest import Lull
 from shardforge.storage.layout import DataDirectory
@@ -54,31 +54,30 @@ class DiskWatch:
         self._applied: dict[ShardId, int] = {}
         """Each replica's last entry when the logs were added up."""
         self._looking = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
+        self._lull = Lull()
+        self._tasks = Tasks()
 
     async def start(self) -> None:
         """Look once, and go on looking."""
         await self.look()
         self._host.disk.watch = self
-        self._task = asyncio.create_task(self._run(), name="disk")
+        job = Job("disk space", Lifetime.PROCESS, self._round, self._wait, backoff=(HURRY_SECONDS, TICK_SECONDS))
+        self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """Look no more."""
         self._host.disk.watch = None
-        await cancel_all([self._task])
+        await self._tasks.stop()
 
-    async def _run(self) -> None:
-        lull = Lull()
-        while True:
-            await self._clock.sleep(HURRY_SECONDS if self._host.space.pressure else TICK_SECONDS)
-            try:
-                await self.look()
-                if not lull.skips(self._now(), self._host.slumber):
-                    await self._clean()
-                if self._now() - self._summed_at >= IDLE_SECONDS:
-                    await self.cut_idle_logs()
-            except (OSError, DatabaseError) as error:
-                log.warning("the disk could not be cleaned up: %s", error)
+    async def _wait(self) -> None:
+        await self._clock.sleep(HURRY_SECONDS if self._host.space.pressure else TICK_SECONDS)
+
+    async def _round(self) -> None:
+        await self.look()
+        if not self._lull.skips(self._now(), self._host.slumber):
+            await self._clean()
+        if self._now() - self._summed_at >= IDLE_SECONDS:
+            await self.cut_idle_logs()
 
     async def look(self, *, refused: bool = False) -> None:
         """Find out how full the disk is. `refused`: a write has just found no room."""

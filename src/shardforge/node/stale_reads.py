@@ -20,7 +20,8 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.services import ShardServices
 from shardforge.sql.assembly import FEATURES
@@ -80,28 +81,29 @@ class StaleReads:
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
         self._lull = Lull(longest_seconds=UNCHANGED_SECONDS)
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
 
     def start(self) -> None:
         """Begin to ask."""
-        self._task = asyncio.create_task(self._run(), name="closed timestamps")
+        backoff = INTERVAL_SECONDS, IDLE_SECONDS
+        job = Job("closed timestamps", Lifetime.PROCESS, self._run, self._wait, at_once=True, backoff=backoff)
+        self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """Ask no more, and end the sessions."""
-        await cancel_all([self._task])
+        await self._tasks.stop()
         await self._leave("this node stops")
 
-    async def _run(self) -> None:
+    async def _wait(self) -> None:
+        await self._clock.sleep(INTERVAL_SECONDS)
+        pause = IDLE_SECONDS - INTERVAL_SECONDS
         while True:
-            if self._lull.skips(self._clock.monotonic_ns() / 1e9, self._unread_state()):
-                pause = self._host.pause(IDLE_SECONDS)
-            else:
-                await self._round()
-                await self._clock.sleep(INTERVAL_SECONDS)
-                pause = IDLE_SECONDS - INTERVAL_SECONDS
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await self._wanted.wait()
+            if not self._lull.skips(self._clock.monotonic_ns() / 1e9, self._unread_state()):
+                return
+            pause = self._host.pause(IDLE_SECONDS)
 
     def _unread_state(self) -> object:
         """While this stays the same, a newer timestamp would show the same rows, and nobody wants one."""
@@ -109,7 +111,7 @@ class StaleReads:
         read = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
         return None if read or meta is None or slumber is None else (slumber, meta.machine.applied)
 
-    async def _round(self) -> None:
+    async def _run(self) -> None:
         self._wanted.clear()
         if not self._whole():
             await self._leave("this node does not hold all shards any more")
@@ -121,16 +123,11 @@ class StaleReads:
 
     async def _ask(self) -> None:
         asked_us = self._clock.monotonic_ns() // 1000
-        try:
-            closed = await closed_now(self._services)
-        except DatabaseError as error:
-            log.debug("no timestamp is closed now: %s", error)
+        closed = await closed_now(self._services)
+        if closed.timestamp < closed.last:  # a commit under way has held it back
             self._lull.end()
-        else:
-            if closed.timestamp < closed.last:  # a commit under way has held it back
-                self._lull.end()
-            self.closed.timeline = self._services.oracle.timeline
-            self.closed.offer(closed, asked_us)
+        self.closed.timeline = self._services.oracle.timeline
+        self.closed.offer(closed, asked_us)
 
     async def _leave(self, why: str) -> None:
         store, instances = self._store, (self.instance, self.standby)

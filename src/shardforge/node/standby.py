@@ -62,7 +62,7 @@ class StandbyOperations:
             except DatabaseError as error:
                 failures.append(error)
 
-        task = instance.spawn(work(instance))
+        task = instance.tasks.spawn(work(instance))
         await asyncio.wait({task})
         if task.cancelled():
             raise _not_serving()

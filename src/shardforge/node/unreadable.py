@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
-from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.host import Host
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
@@ -18,16 +18,18 @@ log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")
 
 
-async def tell_unreadable(host: Host, instance: Instance, clock: Clock) -> None:
-    """Look for what cannot be read whenever another shard turns out to be damaged; until cancelled."""
+def unreadable_job(host: Host, instance: Instance) -> Job:
+    """The job that looks for what cannot be read whenever another shard turns out to be damaged."""
     told: set[ShardId] = set()
-    while True:
+
+    async def report() -> None:
         if host.frozen.keys() - told:
-            told |= host.frozen.keys()
+            told.update(host.frozen)
             for line in await unreadable(instance):
                 for logger in (log, error_log):
                     logger.error("%s", line)
-        await clock.sleep(TICK_SECONDS)
+
+    return Job("unreadable rows", Lifetime.INCARNATION, report, TICK_SECONDS, at_once=True)
 
 
 async def unreadable(instance: Instance) -> list[str]:

@@ -37,11 +37,11 @@ def is_unanswered(error: DatabaseError) -> bool:
     return isinstance(error, NetworkError) or error.sqlstate == "57P03"
 
 
-def any_error(meaning: str, level: int = logging.DEBUG) -> Callable[[DatabaseError], bool]:
+def any_error(meaning: str) -> Callable[[DatabaseError], bool]:
     """The condition for work in the background, which has nobody to give an error to. It logs each one."""
 
     def logged(error: DatabaseError) -> bool:
-        log.log(level, "%s: %s", meaning, error)
+        log.debug("%s: %s", meaning, error)
         return True
 
     return logged

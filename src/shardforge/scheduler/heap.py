@@ -10,6 +10,8 @@ from collections.abc import Callable
 from functools import cache
 from typing import Final
 
+from shardforge.scheduler.jobs import Job, Lifetime
+
 LOOK_SECONDS: Final = 3.0
 GROWTH_BYTES: Final = 32 << 20
 TRIMS: Final = 3
@@ -39,7 +41,7 @@ def reuse_large_blocks() -> None:
 
 
 def keep_freed() -> None:
-    """Let a node's heaps keep more of what is freed, for a stream of blocks. It holds until `keep_trimmed` looks."""
+    """Let a node's heaps keep more of what is freed, for a stream of blocks. It holds until `trimming_job` runs."""
     _set_trim_threshold(_KEPT_FACTOR)
 
 
@@ -89,11 +91,13 @@ class Trims:
         return True
 
 
-async def keep_trimmed(limit: int, is_busy: Callable[[], bool]) -> None:
-    """Trim whenever it is due, until cancelled."""
+def trimming_job(limit: int, is_busy: Callable[[], bool]) -> Job:
+    """The job that trims whenever it is due."""
     trims = Trims(limit)
-    while True:
-        await asyncio.sleep(LOOK_SECONDS)
+
+    async def trim_if_due() -> None:
         _set_trim_threshold(1)
         if trims.is_due(resident_bytes(), busy=is_busy()):
             await asyncio.to_thread(trim)
+
+    return Job("heap trimming", Lifetime.PROCESS, trim_if_due, LOOK_SECONDS)

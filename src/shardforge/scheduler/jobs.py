@@ -15,7 +15,6 @@ import asyncio
 import enum
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass
 from math import inf
 from typing import Final, NamedTuple
@@ -57,14 +56,17 @@ class Job:
     run: Callable[[], Awaitable[object]]
     """One round."""
     trigger: float | Callable[[], Awaitable[object]] | None
-    """The seconds before each round, or a function that returns when one is due. None: one success ends the job."""
+    """The seconds before each round, or a function that returns when one is due.
+
+    It is 0 for a round that waits by itself, and None for a job that ends with its first success.
+    """
     _: KW_ONLY
     at_once: bool = False
     """Whether the first round comes before the trigger."""
     backoff: tuple[float, float] = (1.0, 10.0)
     """The first and the longest pause after a failure, in seconds."""
-    scope: Callable[[], AbstractAsyncContextManager[object]] = nullcontext
-    """Encloses all rounds of one lifetime. It is not repeated, so work that can fail belongs in the round."""
+    end: Callable[[], Awaitable[object]] | None = None
+    """Releases what the rounds have set up, when the job ends."""
     stop_owner: Callable[[], object] | None = None
     """For a job that cannot safely repeat: called after a bug, or after any error of a job without a trigger."""
     subject: int = 0
@@ -102,10 +104,11 @@ class Runner:
         status = self._statuses.setdefault(job.name, JobStatus(job.name, job.lifetime.value))
         status.running += 1
         try:
-            async with job.scope():
-                await self._repeat(job, status)
+            await self._repeat(job, status)
         finally:
             status.running -= 1
+            if job.end is not None:
+                await job.end()
 
     async def _repeat(self, job: Job, status: JobStatus) -> None:
         task, key, trigger = asyncio.current_task(), (job.name, job.subject), None if job.at_once else job.trigger
@@ -114,7 +117,7 @@ class Runner:
             try:
                 if key in self._streaks:
                     await self._clock.sleep(self._streaks[key].pause)
-                elif trigger is not None:
+                elif trigger:
                     await (trigger() if callable(trigger) else self._clock.sleep(trigger))
                 await job.run()
             except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is logged and counted

@@ -121,6 +121,11 @@ class Tasks:
         del self._running[task]
         _report(task)
 
+    async def join(self) -> None:
+        """Return when the work that was begun so far has ended. A cancellation leaves it alone."""
+        if self._running:
+            await asyncio.wait(list(self._running))
+
     def cancel(self) -> None:
         """End all work, and what is begun from now on."""
         self._cancelled = True

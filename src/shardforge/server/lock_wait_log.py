@@ -73,7 +73,7 @@ class LockWaitLog:
             session.settings.show("deadlock_timeout")
         ):
             wait.is_examined = True
-            _ = instance.spawn(self._examine(instance, session, wait))
+            _ = instance.tasks.spawn(self._examine(instance, session, wait))
 
     async def _examine(self, instance: Instance, session: Process, wait: _Wait) -> None:
         """Log a wait if somebody blocks it. A call for a lock also takes long when its shard has no leader."""

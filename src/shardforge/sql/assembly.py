@@ -6,13 +6,12 @@ replication and subscriptions there. `share` then joins the sessions of the proc
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from shardforge.sql.copy import statement as copying
 from shardforge.sql.replication.functions import ReplicationFunctions
 from shardforge.sql.replication.pauses import PAUSE
-from shardforge.sql.replication.slots import SessionSlots, keep_slots
+from shardforge.sql.replication.slots import SessionSlots, slots_job
 from shardforge.sql.session.cluster import activity, backends, lock_view, statements, statistics
 from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
 from shardforge.sql.session.commands.dispatch import Run
@@ -41,10 +40,10 @@ def share(instance: Instance, store: Store) -> None:
     instance.advisory = AdvisoryClient(store)
     instance.advisory.waits.transaction_of = instance.transaction_of
     instance.deadlocks = DeadlockSearch(store.coordinator, membership)
-    _ = instance.spawn(instance.deadlocks.run())
-    store.while_controller(partial(instance.advisory.control, store))
+    instance.start(instance.deadlocks.job())
+    store.start(instance.advisory.job(store))
     keep_settings_current(instance, membership)
-    store.while_controller(partial(keep_slots, instance))
+    store.start(slots_job(instance))
     routed_plans, leaders = RoutedPlans(instance), store.services.leaders
     leaders.sql.compute, leaders.sql.query = routed_plans.change, routed_plans.query
     others = RELOAD, PAUSE, EXPORTER, *statistics.QUESTIONS

@@ -10,15 +10,14 @@ Invariant: a transaction that writes a record has held the claim, and found no r
 
 from __future__ import annotations
 
-import logging
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from shardforge.encoding.keys import BUCKETS, commit_key_prefix, prefix_end
-from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
-from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.calls.messages import PairsIn
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage import mvcc
@@ -31,8 +30,6 @@ if TYPE_CHECKING:
 RETENTION_US = 24 * 3600 * 1_000_000
 INTERVAL_SECONDS = 600.0
 RECORDS_A_TRANSACTION = 500
-
-logger = logging.getLogger("shardforge.commit_keys")
 
 
 class KeyRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -67,18 +64,12 @@ def remember(transaction: Transaction, key: bytes, record: KeyRecord) -> None:
 class CommitKeyCollector:
     """Removes records that are older than a day."""
 
-    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+    def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
-        self._clock = clock
 
-    async def run(self) -> None:
-        """Collect until cancelled."""
-        while True:
-            await self._clock.sleep(INTERVAL_SECONDS)
-            try:
-                await self.collect(RETENTION_US)
-            except DatabaseError as error:
-                logger.warning("old commit keys are left for later: %s", error)
+    def job(self) -> Job:
+        """The job that collects."""
+        return Job("commit keys", Lifetime.CONTROLLER, partial(self.collect, RETENTION_US), INTERVAL_SECONDS)
 
     async def collect(self, retention_us: int) -> int:
         """Remove what is older than `retention_us`; how many records that were."""

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from shardforge.errors import DatabaseError
 from shardforge.ids import COUNTER_BITS, TxnId, incarnation_of, node_of_session
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycles
 from shardforge.shard.locks.waits import Wait
@@ -51,23 +52,28 @@ class DeadlockSearch:
         self._lone = coordinator.lone
         self._waits = coordinator.waits
         self._membership = membership
+        self._rounds = 0
         membership.calls.answer(TRACE, self._on_trace)
         membership.calls.answer(RESOLVE, self._on_resolve)
 
-    async def run(self) -> None:
-        """Search while anybody waits here."""
-        waits, rounds = self._waits, 0
-        while True:
-            if not waits:
-                waits.begun.clear()
-                await waits.begun.wait()
-            rounds += 1
-            due = dict(waits.unsearched if rounds % ROUNDS_TO_REPEAT else waits.numbered)
-            waits.unsearched.clear()
-            await asyncio.sleep(SEARCH_SECONDS)
-            if await self._search([wait.txn for number, wait in due.items() if number in waits.numbered]):
-                # A cycle that the second look did not confirm may have hidden another.
-                waits.unsearched.update({number: wait for number, wait in due.items() if number in waits.numbered})
+    def job(self) -> Job:
+        """The job that searches while anybody waits here."""
+        return Job("deadlock search", Lifetime.INCARNATION, self._round, self._wait, backoff=(SEARCH_SECONDS, 1.0))
+
+    async def _wait(self) -> None:
+        if not self._waits:
+            self._waits.begun.clear()
+            await self._waits.begun.wait()
+
+    async def _round(self) -> None:
+        waits = self._waits
+        self._rounds += 1
+        due = dict(waits.unsearched if self._rounds % ROUNDS_TO_REPEAT else waits.numbered)
+        waits.unsearched.clear()
+        await asyncio.sleep(SEARCH_SECONDS)
+        if await self._search([wait.txn for number, wait in due.items() if number in waits.numbered]):
+            # A cycle that the second look did not confirm may have hidden another.
+            waits.unsearched.update({number: wait for number, wait in due.items() if number in waits.numbered})
 
     async def search(self, waiters: list[TxnId]) -> bool:
         """Break the deadlocks across processes that keep transactions waiting, and return whether a cycle has ended.

@@ -14,6 +14,7 @@ from typing import Final
 from shardforge.errors import ConsensusError, declared_dead
 from shardforge.ids import NodeId
 from shardforge.rpc.processes import ProcessCalls
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.shard.calls.messages import Join, Leave, Renew
 from shardforge.shard.client.client import UNREACHABLE_SECONDS
@@ -73,7 +74,9 @@ class Membership:
         self.calls = ProcessCalls(
             self, host.node, services.network, lambda: services.controller, services.clock, host.gate, self._tasks
         )
-        _ = self._tasks.spawn(self._renew_forever())
+        backoff = RENEW_SECONDS, RENEW_SECONDS
+        job = Job("lease requests", Lifetime.INCARNATION, self._ask, RENEW_SECONDS, at_once=True, backoff=backoff)
+        host.jobs.start(job, self._tasks)
         self._oracle.listeners.append(self._on_roster)
 
     @property
@@ -155,10 +158,9 @@ class Membership:
             self._until_ns = max(self._until_ns, asked_ns + LEASE_NS)
             self._changed.send()
 
-    async def _renew_forever(self) -> None:
-        while self.alive:
+    async def _ask(self) -> None:
+        if self.alive:
             _ = self._tasks.spawn(self.renew())  # a lost renewal must not keep the next one back
-            await self._services.clock.sleep(RENEW_SECONDS)
 
 
 def _no_controller() -> ConsensusError:

@@ -7,12 +7,12 @@ leaves when it ends (`shard.leader.orphans`).
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from shardforge import limits
-from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal
 from shardforge.shard.calls.messages import ForgetRecords
 from shardforge.shard.client.client import Shard, ShardClient
@@ -42,12 +42,9 @@ class SpentRecords:
         if not len(self._anchors) % RECORDS_MAX:
             self._due.send()
 
-    async def run(self) -> None:
-        """Remove records until cancelled."""
-        while True:
-            await self._due.wait(SECONDS)
-            with suppress(DatabaseError):  # they stay for the next round
-                await self.remove()
+    def job(self) -> Job:
+        """The job that removes records."""
+        return Job("commit records", Lifetime.INCARNATION, self.remove, partial(self._due.wait, SECONDS))
 
     async def remove(self) -> None:
         """Remove those that can go now. Raises 57P03."""

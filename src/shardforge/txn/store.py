@@ -6,12 +6,11 @@ It decides nothing but the order of starting and stopping.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any
 
 from shardforge.config import Config
 from shardforge.config.memory import apportioned
 from shardforge.ids import META_SHARD
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
@@ -55,16 +54,16 @@ class Store:
         )
         coordinator.frozen = self.host.frozen
         coordinator.watches = services.watches
-        self.protected_timestamps = ProtectedTimestamps(coordinator, services.clock)
+        self.protected_timestamps = ProtectedTimestamps(coordinator)
         self.history = History(coordinator, self.protected_timestamps)
         self._tasks = Tasks()
         self._changed = Signal()
         services.claimant = ReclaimedLocks(membership.incarnation, coordinator.live, coordinator.lone)
         services.leaders.garbage.oldest_here = snapshots.oldest
         self.host.listen(self._on_change)
-        _ = self._tasks.spawn(coordinator.records.run())
-        self.while_controller(self.protected_timestamps.run)
-        self.while_controller(CommitKeyCollector(coordinator, services.clock).run)
+        self.start(coordinator.records.job())
+        self.start(self.protected_timestamps.job())
+        self.start(CommitKeyCollector(coordinator).job())
 
     @property
     def controls(self) -> int:
@@ -72,18 +71,21 @@ class Store:
         meta = self.host.find_meta()
         return 0 if meta is None else meta.led_term
 
-    def while_controller(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run work in each period in which this node leads the meta shard, and cancel it at the period's end."""
-        _ = self._tasks.spawn(self._in_each_term(work))
+    def start(self, job: Job) -> None:
+        """Run a job until the store ends. A controller's job runs in each term in which this node is the controller."""
+        if job.lifetime is Lifetime.CONTROLLER:
+            _ = self._tasks.spawn(self._in_each_term(job))
+        else:
+            self.host.jobs.start(job, self._tasks)
 
     def _on_change(self, replica: Replica) -> None:
         if replica.id == META_SHARD:
             self._changed.send()
 
-    async def _in_each_term(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    async def _in_each_term(self, job: Job) -> None:
         while True:
             term = self.controls
-            task = self._tasks.spawn(work()) if term else None
+            task = self.host.jobs.start(job, self._tasks) if term else None
             while self.controls == term:
                 await self._changed.wait()
             if task is not None:

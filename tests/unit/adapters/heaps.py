@@ -11,6 +11,9 @@ import weakref
 from collections.abc import Callable
 
 from shardforge.adapters import collector, cycles, frozen
+from shardforge.adapters.clock import SystemClock
+from shardforge.scheduler.jobs import Runner
+from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import run_preemptible
 
 
@@ -143,7 +146,7 @@ def growth_brings_a_search() -> None:
     async def scene() -> None:
         collector.SAMPLE_SECONDS = 0.001
         gone = asyncio.Event()
-        searches = asyncio.create_task(collector.keep_frozen_garbage_small([], lambda: False))
+        searches = Runner(SystemClock()).start(collector.frozen_garbage_job([], lambda: False), Tasks())
         await asyncio.sleep(0)
         cycle = Cycle([float(n) for n in range(sys.getallocatedblocks())])
         weakref.finalize(cycle, gone.set)

@@ -292,7 +292,7 @@ async def test_a_supervisor_that_ends_on_a_mistake_is_logged_and_begins_again(
     monkeypatch.setattr(controller, "_round", broken)
     controller.wake()
     await until(lambda: controller_node.controller not in (None, controller))
-    assert "the cluster's controller ended" in caplog.text
+    assert 'the job "placement" has failed' in caplog.text
     again = controller_node.controller
     assert again is not None
     await until(lambda: len(again.view().ready) == len(four.nodes))

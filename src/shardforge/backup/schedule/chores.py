@@ -9,6 +9,7 @@ from typing import Final
 
 from shardforge.backup.schedule.rules import chore_pause, stall_seconds
 from shardforge.errors import DatabaseError, StorageError
+from shardforge.scheduler.waiting import Tasks
 
 FULL: Final = "the full backup"
 MERGING: Final = "merging"
@@ -21,13 +22,17 @@ Tell = Callable[[str, DatabaseError | None], None]
 
 
 class Chore:
-    """One kind of work. It runs once at a time, and rests longer after each failure."""
+    """One kind of work. It runs once at a time, and rests longer after each failure.
 
-    def __init__(self, name: str, tell: Tell, rest_seconds: float = 0.0) -> None:
+    The runner of jobs must not repeat it: only a new backup shows that the place is still this cluster's.
+    """
+
+    def __init__(self, name: str, owner: Tasks, tell: Tell, rest_seconds: float = 0.0) -> None:
         self.task: asyncio.Task[None] | None = None
         self.failing_since: float | None = None
         """By the loop's clock."""
         self._name = name
+        self._owner = owner
         self._tell = tell
         self._rest_seconds = rest_seconds
         self._now = asyncio.get_running_loop().time
@@ -42,7 +47,7 @@ class Chore:
                 task.result()  # a mistake of ours
         if self.task is None and self._now() >= self._due_at:
             self._due_at = self._now() + self._rest_seconds
-            self.task = asyncio.create_task(self._run(work))
+            self.task = self._owner.spawn(self._run(work), self._name)
 
     def cancel(self) -> None:
         """Interrupt the work. Each chore may be cut off anywhere."""

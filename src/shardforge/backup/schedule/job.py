@@ -39,6 +39,7 @@ from shardforge.config.sections import BackupConfig
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.retry import Backoff, is_unanswered, retry
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, cancel_all
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.telemetry.counters import Labelled
@@ -115,22 +116,30 @@ class ScheduledBackups:
         self._changed = Signal()
         store.membership.calls.answer(BACK_UP, self._on_back_up)
 
-    async def run(self) -> None:
-        """At the controller: follow the configuration, until cancelled."""
-        listeners, wake = self._instance.live.listeners, self._changed.send
-        listeners.append(wake)
+    def job(self) -> Job:
+        """The job that follows the configuration."""
+        return Job(
+            "backup schedule",
+            Lifetime.CONTROLLER,
+            self._round,
+            self._wait,
+            at_once=True,
+            backoff=(0.1, TICK_SECONDS),
+            end=self._end,
+        )
+
+    async def _wait(self) -> None:
+        listeners = self._instance.live.listeners
+        is_off = not self._config.destination and self._record == self._stored == Record()
+        listeners.append(self._changed.send)
         try:
-            while True:
-                try:
-                    await self._round()
-                except DatabaseError as error:
-                    log.debug("the schedule of backups stays as it is for now: %s", error)
-                is_off = not self._config.destination and self._record == self._stored == Record()
-                await self._changed.wait(None if is_off and not self._left_places else TICK_SECONDS)
+            await self._changed.wait(None if is_off and not self._left_places else TICK_SECONDS)
         finally:
-            listeners.remove(wake)
-            self._record = None
-            await self._stop()
+            listeners.remove(self._changed.send)
+
+    async def _end(self) -> None:
+        self._record = None
+        await self._stop()
 
     @property
     def _config(self) -> BackupConfig:

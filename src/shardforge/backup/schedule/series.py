@@ -21,7 +21,7 @@ from shardforge.backup.place import NoPlaceError
 from shardforge.backup.schedule.chores import CHAIN, FULL, MERGING, PRUNING, Chore, Pace
 from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, pause_after, pruned_before
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
-from shardforge.scheduler.waiting import Signal, cancel_all
+from shardforge.scheduler.waiting import Signal, Tasks, cancel_all
 
 PROBE_SECONDS: Final = 5.0
 """While an attempt takes longer than this, the place is asked for a small object again and again."""
@@ -91,9 +91,10 @@ class Series:
         self._place = place
         self._unusable: set[str] = set()
         self._failures = 0
-        self._full = Chore(FULL, listener.chore_ended)
-        self._pruning = Chore(PRUNING, listener.chore_ended, PRUNE_SECONDS)
-        self._merging = Chore(MERGING, listener.chore_ended)
+        self._tasks = Tasks()
+        self._full = Chore(FULL, self._tasks, listener.chore_ended)
+        self._pruning = Chore(PRUNING, self._tasks, listener.chore_ended, PRUNE_SECONDS)
+        self._merging = Chore(MERGING, self._tasks, listener.chore_ended)
         self._chores = (self._full, self._pruning, self._merging)
         self._wishes: list[_Wish] = []
         self._changed = Signal()
@@ -160,7 +161,7 @@ class Series:
                         self._begin_chores(archive, backup)
         finally:
             _answer(self._wishes, ConsensusError("the backup was interrupted", hint="Try again in a moment."))
-            await cancel_all([chore.task for chore in self._chores])
+            await self._tasks.stop()
 
     def _waiting(self) -> list[_Wish]:
         return [wish for wish in self._wishes if not wish.done()]

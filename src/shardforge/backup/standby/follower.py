@@ -20,7 +20,6 @@ from shardforge.backup.standby.sequences import further_positions
 from shardforge.backup.standby.source import OpenFollowed, watched
 from shardforge.backup.standby.steps import Step, followed_line, is_at_its_goal, is_still_wanted, next_step
 from shardforge.backup.standby.troubles import (
-    PAUSE_SECONDS_MAX,
     Damage,
     Failures,
     is_damaged,
@@ -31,6 +30,7 @@ from shardforge.backup.state import Changes, UnreadableError, Versions, shown
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
@@ -49,7 +49,7 @@ log = logging.getLogger("shardforge.standby")
 
 
 class Follower:
-    """One process's part in following. `run` is the controller's."""
+    """One process's part in following. `job` is the controller's."""
 
     def __init__(self, instance: Instance, open_archive: OpenFollowed) -> None:
         self._instance = instance
@@ -73,20 +73,16 @@ class Follower:
     async def _forget(self, _sender: int = 0, _: None = None) -> None:
         self._instance.catalog.forget_reserved()
 
-    async def run(self) -> None:
-        """Follow whenever the cluster is a standby, until cancelled."""
+    def job(self) -> Job:
+        """The job that follows whenever the cluster is a standby."""
+        return Job("standby", Lifetime.CONTROLLER, self._round, self._pause, at_once=True, end=self._end)
+
+    async def _round(self) -> None:
+        while self._seen_record() is not None and await self._advance():
+            pass
+
+    async def _end(self) -> None:
         self._orders = None
-        while True:
-            try:
-                if self._seen_record() is not None and await self._advance():
-                    continue
-                await self._pause()
-            except DatabaseError as error:  # the record cannot be read or written, so nobody can be told
-                log.debug("the standby stays where it is for now: %s", error)
-                await self._instance.clock.sleep(LOOK_SECONDS)
-            except Exception:
-                log.exception("the follower has failed")
-                await self._instance.clock.sleep(PAUSE_SECONDS_MAX)
 
     async def _pause(self) -> None:
         """Wait for the next attempt. The pause grows with the failures, but no operator waits for it."""

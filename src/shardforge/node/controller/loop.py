@@ -12,7 +12,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -56,6 +56,7 @@ from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import AddressBook, NodeReport
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.replica.replica import Replica
 from shardforge.storage.open_files import REMEDY, no_room
@@ -100,6 +101,8 @@ class ClusterController:
         self._live = live
         self.history = History(settings.rest_seconds)
         self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
+        self.tasks = self.map.tasks
+        """All work of this controller and its parts."""
         self.moves = ShardMoves(self, host.node, leaders)
         self.splitting = ShardSplitter(self, clock)
         self.merging = ShardMerger(self, clock)
@@ -208,13 +211,11 @@ class ClusterController:
         await self._publish()
         self.event(f"node {own.id} serves")
 
-    def close(self) -> list[asyncio.Task[Any]]:
-        """Cancel all work, and return its tasks. Nothing is awaited, so a second cancellation cannot cut this short."""
+    async def close(self) -> None:
+        """End all work. It is cancelled before anything is awaited, so a second cancellation cannot spare any."""
         self._host.unlisten(self._on_change)
-        tasks = [*self.moves.close(), *self.map.close(), *self._asking.values()]
-        for task in tasks:
-            task.cancel()
-        return tasks
+        self.moves.close()
+        await self.tasks.stop()
 
     async def _put(self, *members: Member, version: ClusterVersion | None = None) -> None:
         changed = [member for member in members if member not in self.members]
@@ -345,7 +346,7 @@ class ClusterController:
     def _ask_some(self, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
             if node != self._host.node and node not in self._asking:
-                self._asking[node] = asyncio.create_task(self._ask(node), name=f"ask-{node}")
+                self._asking[node] = self.tasks.spawn(self._ask(node), f"ask-{node}")
 
     async def _report_of(self, node: NodeId) -> NodeReport:
         """A node's report. It is asked again at once if the address book has changed meanwhile."""
@@ -408,29 +409,30 @@ class ClusterController:
 
     # ---- where replicas belong -------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Work until cancelled."""
+    def job(self) -> Job:
+        """The job that polls the nodes and places replicas."""
         self._watched = set(self.view().known)  # or the first round would find that nobody answers
-        while True:
-            self._changed.clear()
-            if self.now() >= self._asked_at + self._pause() - HURRY_SECONDS:
-                self._ask_all()
-            self._ask_some(sorted(self._watched))
-            if awaited := [task for node, task in self._asking.items() if node in self._watched]:
-                await asyncio.wait(awaited, timeout=STEP_SECONDS)
-            try:
-                await self._round()
-                await self._raise_version()
-            except DatabaseError as error:
-                log.warning("the cluster could not be looked after: %s", error)
-            if not self._lulled or self._changed.is_set():
-                await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))
-            due = self._asked_at + self._pause() - self.now()
-            try:
-                async with asyncio.timeout(min(due, STEP_SECONDS) if self._watched else due):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
+        backoff = HURRY_SECONDS, ROUND_SECONDS
+        return Job("placement", Lifetime.CONTROLLER, self.run, self._wait, at_once=True, backoff=backoff)
+
+    async def run(self) -> None:
+        """Ask for the reports that are due, and act on what is known."""
+        self._changed.clear()
+        if self.now() >= self._asked_at + self._pause() - HURRY_SECONDS:
+            self._ask_all()
+        self._ask_some(sorted(self._watched))
+        if awaited := [task for node, task in self._asking.items() if node in self._watched]:
+            await asyncio.wait(awaited, timeout=STEP_SECONDS)
+        await self._round()
+        await self._raise_version()
+
+    async def _wait(self) -> None:
+        if not self._lulled or self._changed.is_set():
+            await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))
+        due = self._asked_at + self._pause() - self.now()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(due, STEP_SECONDS) if self._watched else due):
+                await self._changed.wait()
 
     def _pause(self) -> float:
         """The seconds between two reports: fewer where writers could fill another node's disk meanwhile."""

@@ -5,15 +5,14 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING
 
 from shardforge.cluster.merging import Limits, small_neighbours
 from shardforge.cluster.work import fair_load
-from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
 from shardforge.node.controller.shard_map import MERGED_BYTES_MAX
 from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.rest import Lull
 from shardforge.txn.shards.shardmap import sticky_of
 
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
 
 ROUND_SECONDS = 3.0
 
-log = logging.getLogger("shardforge.cluster")
 
 Neighbours = tuple[ShardId, int, ShardId, int]
 """Two shards with their epochs: what was split or merged since is another pair."""
@@ -34,6 +32,7 @@ class ShardMerger:
     def __init__(self, controller: ClusterController, clock: Clock) -> None:
         self._controller = controller
         self._clock = clock
+        self._lull = Lull()
         self._small_since: dict[Neighbours, float] = {}
 
     async def merge(self, left: ShardId) -> ShardId:
@@ -45,18 +44,18 @@ class ShardMerger:
         controller.rest(left)
         return ended
 
-    async def run(self) -> None:
-        """Watch until cancelled."""
-        lull = Lull()
-        while True:
+    def job(self) -> Job:
+        """The job that merges."""
+        return Job("merges", Lifetime.CONTROLLER, self._round, self._wait)
+
+    async def _wait(self) -> None:
+        await self._clock.sleep(ROUND_SECONDS)
+        while self._lull.skips(self._controller.now(), self._controller.lull.since):
             await self._clock.sleep(ROUND_SECONDS)
-            if lull.skips(self._controller.now(), self._controller.lull.since):
-                continue
-            if (left := self.due()) is not None:
-                try:
-                    await self.merge(left)
-                except DatabaseError as error:
-                    log.info("shard %d is not merged now: %s", left, error)
+
+    async def _round(self) -> None:
+        if (left := self.due()) is not None:
+            await self.merge(left)
 
     def due(self) -> ShardId | None:
         """The left one of two neighbours that have been small for long enough. If they stay two, they wait again."""

@@ -13,8 +13,7 @@ Invariant: what is acknowledged for a key of the right shard is applied before i
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -26,6 +25,8 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
 from shardforge.ports import Clock
 from shardforge.rpc.calls import A, Method, R
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Seal
@@ -44,8 +45,6 @@ RETRY_SECONDS = 0.1
 NEXT_ID = meta_key("shard", "next")
 
 T = TypeVar("T")
-
-log = logging.getLogger("shardforge.cluster")
 
 
 class ShardMap:
@@ -68,7 +67,8 @@ class ShardMap:
         self._next_id = 0
         self._writing = asyncio.Lock()
         self._working: dict[ShardId, asyncio.Task[Any]] = {}
-        self._closed = False
+        self.tasks = Tasks()
+        self._lull = Lull()
         self._listed: tuple[int, list[ShardDescriptor]] = (0, [])
         """The known shards, as of a generation of the router."""
 
@@ -117,23 +117,18 @@ class ShardMap:
     def _seed(self) -> None:
         self._client.seed(shardmap.existing(self.rows, self.shards))
 
-    async def run(self) -> None:
-        """Keep the rows true until cancelled."""
-        lull, client = Lull(), self._client
-        while True:
-            stillness = client.host.stillness
-            if lull.skips(client.now(), stillness and (stillness, client.router.generation)):
-                await self._clock.sleep(TICK_SECONDS)
-                continue
-            try:
-                await self.keep_up()
-            except DatabaseError as error:
-                log.debug("the shard map is not up to date yet: %s", error)
-                lull.end()
-            settled = self.whole and all(row.is_decided for row in self.rows.values())
-            if self._working or not settled:
-                lull.end()
-            await self._clock.sleep(TICK_SECONDS if settled else RETRY_SECONDS)
+    def job(self) -> Job:
+        """The job that keeps the rows true."""
+        backoff = RETRY_SECONDS, TICK_SECONDS
+        return Job("shard map", Lifetime.CONTROLLER, self.keep_up, self._wait, at_once=True, backoff=backoff)
+
+    async def _wait(self) -> None:
+        client, settled = self._client, self.whole and all(row.is_decided for row in self.rows.values())
+        if self._working or not settled:
+            self._lull.end()
+        await self._clock.sleep(TICK_SECONDS if settled else RETRY_SECONDS)
+        while self._lull.skips(client.now(), (still := client.host.stillness) and (still, client.router.generation)):
+            await self._clock.sleep(TICK_SECONDS)
 
     async def keep_up(self) -> None:
         """Begin to settle what is half done, and write down the shards whose rows are missing or out of date."""
@@ -170,37 +165,28 @@ class ShardMap:
 
     # ---- one piece of work for a shard at a time -------------------------------------------------
 
-    def _begin(self, shards: Sequence[ShardId], work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:
+    def _begin(self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Begin work that ends with the controller, and not with whoever waits for it."""
 
-        def ended(task: asyncio.Task[T]) -> None:
+        def ended(_task: asyncio.Task[T]) -> None:
             for shard in shards:
                 del self._working[shard]
-            if not task.cancelled() and (error := task.exception()) is not None:
-                level = logging.DEBUG if isinstance(error, DatabaseError) else logging.ERROR
-                log.log(level, "the work on shards %s failed", shards, exc_info=error)
 
-        task = asyncio.ensure_future(work())
+        task = self.tasks.spawn(work(), "shard map")
         task.add_done_callback(ended)
         self._working |= dict.fromkeys(shards, task)
         return task
 
-    async def _reshape(self, shards: Sequence[ShardId], work: Callable[[], Awaitable[T]]) -> T:
+    async def _reshape(self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         while earlier := [self._working[shard] for shard in shards if shard in self._working]:
             await asyncio.wait(earlier)
         if any(not row.is_decided and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
             raise ConsensusError(f"what shard {shards[0]} is now is still to be written down", hint="Try again.")
-        if not self._closed:
-            task = self._begin(shards, work)
-            await asyncio.wait([task])
-            if not task.cancelled():
-                return task.result()
+        task = self._begin(shards, work)
+        await asyncio.wait([task])
+        if not task.cancelled():
+            return task.result()
         raise ConsensusError("another node is the controller by now", hint="See cluster shards, and try again.")
-
-    def close(self) -> list[asyncio.Task[Any]]:
-        """Begin no more work, and return that which is to be cancelled. The next controller settles it."""
-        self._closed = True
-        return list(self._working.values())
 
     async def ask(self, shard: ShardId, method: Method[A, R], argument: A) -> R:
         """Call the leader of a shard."""

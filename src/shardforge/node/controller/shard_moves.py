@@ -95,7 +95,7 @@ class ShardMoves:
     def hand_over(self, transfer: Transfer) -> None:
         """Begin a transfer, unless one of the shard is under way."""
         if transfer.shard not in self._transfers:
-            task = asyncio.create_task(self._carry_out(transfer), name=f"hand-over-{transfer.shard}")
+            task = self._controller.tasks.spawn(self._carry_out(transfer), f"hand-over-{transfer.shard}")
             self._transfers[transfer.shard] = task
             task.add_done_callback(lambda _: self._transfers.pop(transfer.shard, None))
 
@@ -122,8 +122,7 @@ class ShardMoves:
         if len(series.shards) > 1:
             series.event["event"] = f"node {target} is to lead {len(series.shards)} more shards"
 
-    def close(self) -> list[asyncio.Task[None]]:
-        """Tell those who wait that the controller ends, and return the work that is to be cancelled."""
+    def close(self) -> None:
+        """Tell those who wait that the controller ends."""
         while self._asked:
             self._asked.popitem()[1].set_result(False)
-        return list(self._transfers.values())

@@ -22,6 +22,7 @@ from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import CUT, HALVE, SURVEY
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.rest import Lull
 from shardforge.storage.open_files import no_room
 
@@ -58,6 +59,7 @@ class ShardSplitter:
         self._controller = controller
         self._map = controller.map
         self._clock = clock
+        self._lull = Lull()
         self._busy: dict[ShardId, int] = {}
         """The number of rounds for which each shard has been overloaded."""
         self._rests: dict[ShardId, float] = {}
@@ -70,19 +72,23 @@ class ShardSplitter:
         """Every shard, in key order."""
         return [shard.id for shard in self._map.shards]
 
-    async def run(self) -> None:
-        """Watch until cancelled."""
-        lull = Lull()
-        while True:
+    def job(self) -> Job:
+        """The job that splits."""
+        return Job("splits", Lifetime.CONTROLLER, self.run, self._wait)
+
+    async def _wait(self) -> None:
+        await self._clock.sleep(ROUND_SECONDS)
+        while not self._busy and self._lull.skips(self._controller.now(), self._controller.lull.since):
             await self._clock.sleep(ROUND_SECONDS)
-            if not self._busy and lull.skips(self._controller.now(), self._controller.lull.since):
-                continue
-            now = self._controller.now()
-            self._rests = {shard: until for shard, until in self._rests.items() if until > now}
-            while large := next(filter(self._too_large, self._controller.shards()), None):
-                await self._try(large.state.id, self._by_size(large.state))
-            for busy in self._too_busy([sight.state for sight in self._controller.shards()]):
-                await self._try(busy.id, self._by_load(busy))
+
+    async def run(self) -> None:
+        """Split the shards that are too large or too busy."""
+        now = self._controller.now()
+        self._rests = {shard: until for shard, until in self._rests.items() if until > now}
+        while large := next(filter(self._too_large, self._controller.shards()), None):
+            await self._try(large.state.id, self._by_size(large.state))
+        for busy in self._too_busy([sight.state for sight in self._controller.shards()]):
+            await self._try(busy.id, self._by_load(busy))
 
     async def _try(self, shard: ShardId, work: Awaitable[None]) -> None:
         try:

@@ -1,7 +1,7 @@
 """Keeps the cluster's controller running while this node leads the meta shard.
 
 A mistake of ours ends all its tasks together, and they begin again from what the nodes say then.
-Invariant: once `stop` has returned nothing of it works any more, though it failed in the moment that it was stopped.
+Invariant: once its job has ended nothing of it works any more, though it failed in the moment that it was stopped.
 """
 
 from __future__ import annotations
@@ -9,22 +9,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from shardforge.cluster.plan import Settings
 from shardforge.config.live import LiveConfig
-from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.ports import Clock
-from shardforge.rpc.retry import Backoff, any_error, retry
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.txn.store import Store
-
-AGAIN_SECONDS = 1.0
-"""How long a controller that ended on a mistake of ours rests before it begins again."""
 
 log = logging.getLogger("shardforge.node")
 
@@ -63,48 +59,36 @@ class Supervisor:
         self._settings = settings
         self._founders = founders
         self._give_way = give_way
-        self._task: asyncio.Task[None] | None = None
+        self._begun: ClusterController | None = None
+        """The same, also while it reads them."""
+        self._broken = asyncio.Event()
 
-    def start(self) -> None:
-        """Begin to look after the cluster."""
-        self._task = asyncio.create_task(self._run(), name="controller")
+    def job(self) -> Job:
+        """The job that makes a controller, and another one whenever a bug has ended it."""
+        return Job(
+            "controller",
+            Lifetime.CONTROLLER,
+            self._begin,
+            self._broken.wait,
+            at_once=True,
+            backoff=(ROUND_SECONDS, ROUND_SECONDS),
+            end=self._end,
+        )
 
-    async def stop(self) -> None:
-        """End: this node does not lead the meta shard any more."""
-        await cancel_all([self._task])
-
-    async def _run(self) -> None:
-        while True:
-            await self._govern()
-            await self._clock.sleep(AGAIN_SECONDS)
-
-    async def _govern(self) -> None:
-        controller = ClusterController(
+    async def _begin(self) -> None:
+        await self._end()
+        self._broken.clear()
+        log.info("this node leads the meta shard, and is the controller")
+        self._begun = controller = ClusterController(
             self._live, self._peering, self._store, self._clock, self._leaders, self._settings, self._give_way
         )
-        # No task group: one that fails while it is cancelled loses the cancellation (CPython 3.11).
-        tasks = [asyncio.create_task(self._begin(controller))]
-        try:
-            await asyncio.wait(tasks)
-            if self.controller is not None:
-                parts = controller, controller.map, controller.splitting, controller.merging
-                tasks = [asyncio.create_task(part.run()) for part in parts]
-                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            self.controller = None
-            ending = [*tasks, *controller.close()]
-            await cancel_all(ending)
-            for task in ending:
-                error = None if task.cancelled() else task.exception()
-                if error is not None and not isinstance(error, DatabaseError):
-                    log.error("the cluster's controller ended on a mistake", exc_info=error)
-
-    async def _begin(self, controller: ClusterController) -> None:
         founders, address, release = self._founders, self._peering.address(), self._peering.release
-        await retry(
-            lambda: controller.begin(founders.addresses, address, release, founders.observers, founders.machines),
-            Backoff(ROUND_SECONDS, ROUND_SECONDS),
-            self._clock,
-            when=any_error("the cluster is not looked after yet", logging.WARNING),
-        )
+        await controller.begin(founders.addresses, address, release, founders.observers, founders.machines)
         self.controller = controller
+        for part in (controller, controller.map, controller.splitting, controller.merging):
+            self._store.host.jobs.start(replace(part.job(), stop_owner=self._broken.set), controller.tasks)
+
+    async def _end(self) -> None:
+        controller, self._begun, self.controller = self._begun, None, None
+        if controller is not None:
+            await controller.close()

@@ -82,7 +82,7 @@ class Moments:
     async def judge(self, session: Session) -> list[str]:
         """Nothing has expired early, and nothing stays for long."""
         coordinator, loop = session.coordinator, asyncio.get_running_loop()
-        keys = CommitKeyCollector(coordinator, session.instance.clock)
+        keys = CommitKeyCollector(coordinator)
         if removed := await keys.collect(RETENTION_US):
             self._wrong.append(f"{removed} commit keys have expired early")
         for slot in await all_slots(coordinator):

@@ -10,17 +10,17 @@ this work. A DDL statement of any process places a marker before it fills a stor
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterator
 from contextlib import aclosing
 from typing import Final
 
 from shardforge import limits
 from shardforge.encoding.keys import prefix_end
-from shardforge.errors import ConsensusError, DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.peers import CALL_SECONDS
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
@@ -42,8 +42,6 @@ PAUSE_SECONDS: Final = 1.0
 BUILDING: Final = Method("purge.building", NOTHING, list[bytes], seconds=CALL_SECONDS)
 WANTED: Final = Method("purge.wanted", NOTHING, NOTHING, seconds=CALL_SECONDS)
 
-log = logging.getLogger("shardforge.catalog")
-
 
 def spaces_of(dropped: codec.Dropped) -> Iterator[IndexSpace]:
     """The key spaces to be emptied."""
@@ -63,7 +61,6 @@ class Purger:
         self._wanted = catalog.purge_wanted
         store.membership.calls.answer(BUILDING, self._building)
         store.membership.calls.answer(WANTED, lambda _sender, _: self._want())
-        store.while_controller(self._want)
         store.protected_timestamps.ended.append(self._wanted.set)
         catalog.listeners.append(self._installed)
         catalog.peers.on_death.append(lambda _dead: self._wanted.set())
@@ -82,24 +79,20 @@ class Purger:
             del building[key]
         return list(building)
 
+    def start(self, owner: Tasks) -> None:
+        """Purge whenever it is wanted. A new controller takes up what its predecessor has left."""
+        self._store.start(Job("purge takeover", Lifetime.CONTROLLER, self._want, None))
+        self._store.host.jobs.start(Job("purge", Lifetime.INCARNATION, self.run, self._wanted.wait), owner)
+
     async def run(self) -> None:
-        """Purge whenever it is wanted, or ask the controller to; until cancelled."""
-        while True:
-            await self._wanted.wait()
-            self._wanted.clear()
-            try:
-                if not self._store.controls:
-                    await self._building()
-                    await self._store.membership.calls.to_controller(WANTED, None)
-                    await self._catalog.peers.clock.sleep(0)  # this process may still take itself for the controller
-                elif await self.purge(PAUSE_SECONDS):
-                    self._wanted.set()
-            except (ConsensusError, TransactionError) as failure:
-                log.debug("dropped rows stay for a moment: %s", failure)
-                await self._catalog.peers.clock.sleep(PAUSE_SECONDS)
-                self._wanted.set()
-            except DatabaseError as failure:
-                log.warning("dropped rows stay for now: %s", failure)
+        """Purge, or ask the controller to."""
+        self._wanted.clear()
+        if not self._store.controls:
+            await self._building()
+            await self._store.membership.calls.to_controller(WANTED, None)
+            await self._catalog.peers.clock.sleep(0)  # this process may still take itself for the controller
+        elif await self.purge(PAUSE_SECONDS):
+            self._wanted.set()
 
     async def purge(self, pause_seconds: float = 0.0) -> int:
         """Remove what markers name, and return how many keys went of spans that other tables share.

@@ -13,7 +13,8 @@ from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks, cancel_all
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.sources import estimated_rows
 from shardforge.sql.bulk.workers import Workers
@@ -77,37 +78,40 @@ class Keeper:
         self._ahead: asyncio.Task[None] | None = None
         self._measured = (0, 0)
         """The last timestamp, and the entries applied here, when the resting tables were last measured."""
+        self._seen = self._folded = commits()
+        self._surveyed = -1
+        """The counts of commits at the last round, fold and survey."""
+        self._fold_at, self._shrunk_at = copy.now() + FOLD_SECONDS, copy.now()
+        self._was_quiet = False
+        """Whether a round since the last fold has seen no commit."""
 
-    async def run(self) -> None:
-        """Work until cancelled."""
-        copy, coordinator = self._copy, self._coordinator
-        if copy.was_stored:
-            self._ahead = asyncio.create_task(self._resume(), name="columnar copy")
-        before = folded = self._commits()
-        surveyed, fold_at, was_quiet = -1, copy.now() + FOLD_SECONDS, False
-        shrunk_at = copy.now()
-        try:
-            while True:
-                await self._clock.sleep(TICK_SECONDS)
-                if copy.is_open and (copy.damaged or copy.lacks_space() or copy.is_too_large):
-                    await self._give_up()
-                    surveyed = -1
-                last = self._commits()
-                quiet, before = last == before, last
-                was_quiet |= quiet
-                due = copy.now() >= fold_at
-                # A node that has just begun copies its tables however busy it is.
-                if last != surveyed and ((quiet and not coordinator.active) or (due and (quiet or surveyed < 0))):
-                    surveyed = last if self._begin_survey() else surveyed
-                if due:
-                    if last != folded or not self._is_alone():  # its tables keep old versions at all nodes
-                        await self._fold(busy=not was_quiet)
-                    folded, fold_at, was_quiet = last, copy.now() + FOLD_SECONDS, False
-                if copy.is_open and copy.now() - shrunk_at >= (SHRINK_SECONDS if quiet else SHRINK_BUSY_SECONDS):
-                    surveyed = -1 if await self._shrink() else surveyed
-                    shrunk_at = copy.now()
-        finally:
-            await self._stop_survey()
+    def start(self, owner: Tasks) -> None:
+        """Take up a stored copy, and look after it until the owner ends."""
+        if self._copy.was_stored:
+            self._ahead = owner.spawn(self._resume(), "columnar copy")
+        job = Job("columnar copy", Lifetime.INCARNATION, self._round, TICK_SECONDS, end=self._stop_survey)
+        self._coordinator.client.host.jobs.start(job, owner)
+
+    async def _round(self) -> None:
+        copy = self._copy
+        if copy.is_open and (copy.damaged or copy.lacks_space() or copy.is_too_large):
+            await self._give_up()
+            self._surveyed = -1
+        last = self._commits()
+        quiet, self._seen = last == self._seen, last
+        self._was_quiet |= quiet
+        due = copy.now() >= self._fold_at
+        # A node that has just begun copies its tables however busy it is.
+        may_survey = (quiet and not self._coordinator.active) or (due and (quiet or self._surveyed < 0))
+        if last != self._surveyed and may_survey and self._begin_survey():
+            self._surveyed = last
+        if due:
+            if last != self._folded or not self._is_alone():  # its tables keep old versions at all nodes
+                await self._fold(busy=not self._was_quiet)
+            self._folded, self._fold_at, self._was_quiet = last, copy.now() + FOLD_SECONDS, False
+        if copy.is_open and copy.now() - self._shrunk_at >= (SHRINK_SECONDS if quiet else SHRINK_BUSY_SECONDS):
+            self._surveyed = -1 if await self._shrink() else self._surveyed
+            self._shrunk_at = copy.now()
 
     async def _give_up(self) -> None:
         why = "vector indexes need its memory"

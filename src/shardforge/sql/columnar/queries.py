@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from shardforge.ids import Timestamp
-from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
@@ -49,17 +48,14 @@ log = logging.getLogger("shardforge.columns")
 class ColumnarQueries:
     """The queries that one process answers from its machine's columnar copy."""
 
-    def __init__(self, copy: ColumnarCopy | SharedCopy, telemetry: Telemetry, *work: Coroutine[Any, Any, None]) -> None:
-        """`work` runs in the background until `close`."""
+    def __init__(self, copy: ColumnarCopy | SharedCopy, telemetry: Telemetry) -> None:
         self.rows_min = copy.config.rows_min
         self.rows_held = 0
         self.copy = copy
         self._telemetry = telemetry
-        self._work = [asyncio.create_task(one, name="columnar copy") for one in work]
 
     async def close(self) -> None:
-        """Stop the work in the background. The copy stays on disk."""
-        await cancel_all(self._work)
+        """Close the copy, which stays on disk."""
         await self.copy.close()
 
     # ---- whether and when columns answer ---------------------------------------------------------

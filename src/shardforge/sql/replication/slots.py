@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from shardforge.config.live import ClusterRole
 from shardforge.encoding.keys import prefix_end
-from shardforge.errors import DatabaseError, QueryError, unsupported
+from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Timestamp
 from shardforge.rpc.retry import Backoff, retry
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions, advanced
 from shardforge.sql.catalog.replication.slots import (
@@ -199,30 +200,33 @@ class SessionSlots:
             raise read_only.refusal("a command on a replication slot", session.read_only_hint)
 
 
-async def keep_slots(instance: Instance) -> None:
-    """Run at the controller: warn of slots that fall behind, give them up, and drop those that nobody can use."""
-    coordinator, warned = instance.store.coordinator, set[tuple[str, Timestamp]]()
-    instance.slot_states = []
-    while True:
-        await instance.clock.sleep(TICK_SECONDS)
-        leader = coordinator.router.shard_of(slots.PREFIX).local
-        try:  # a transaction would allocate timestamps in an idle cluster
-            rows = [] if leader is None else leader.applied.newest_in(slots.PREFIX, prefix_end(slots.PREFIX))
-            found = [slots.decode_slot(value) for _, value in rows]
-            used = {one.slot for process in await SENDING.ask_all(instance, None) for one in process} if found else ()
-            instance.slot_states = [SlotState(slot, _age(instance, slot), slot.name in used) for slot in found]
-            limit = instance.config.replication.slot_keep_sec
-            behind = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
-            for name, _ in sorted(behind - warned):
-                log.warning('replication slot "%s" is %d s behind, and is given up at %d s', name, limit // 2, limit)
-            warned = behind
-            for slot in found:
-                if await _after_review(instance, slot) != slot:
-                    left = await change_slot(coordinator, slot.name, partial(_after_review, instance))
-                    if left is not None and left.lost:
-                        log.warning('replication slot "%s" is given up because %s', left.name, left.lost)
-        except DatabaseError as error:
-            log.debug("the slots stay as they are for now: %s", error)
+def slots_job(instance: Instance) -> Job:
+    """The job that warns of slots that fall behind, gives them up, and drops those that nobody can use."""
+
+    async def end() -> None:
+        instance.slot_states = []
+
+    return Job("replication slots", Lifetime.CONTROLLER, partial(_review, instance, set()), TICK_SECONDS, end=end)
+
+
+async def _review(instance: Instance, warned: set[tuple[str, Timestamp]]) -> None:
+    coordinator = instance.store.coordinator
+    leader = coordinator.router.shard_of(slots.PREFIX).local  # a transaction would wake an idle cluster
+    rows = [] if leader is None else leader.applied.newest_in(slots.PREFIX, prefix_end(slots.PREFIX))
+    found = [slots.decode_slot(value) for _, value in rows]
+    used = {one.slot for process in await SENDING.ask_all(instance, None) for one in process} if found else ()
+    instance.slot_states = [SlotState(slot, _age(instance, slot), slot.name in used) for slot in found]
+    limit = instance.config.replication.slot_keep_sec
+    behind = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
+    for name, _ in sorted(behind - warned):
+        log.warning('replication slot "%s" is %d s behind, and is given up at %d s', name, limit // 2, limit)
+    warned.clear()
+    warned.update(behind)
+    for slot in found:
+        if await _after_review(instance, slot) != slot:
+            left = await change_slot(coordinator, slot.name, partial(_after_review, instance))
+            if left is not None and left.lost:
+                log.warning('replication slot "%s" is given up because %s', left.name, left.lost)
 
 
 def _age(instance: Instance, slot: Slot) -> float:

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
 from shardforge.ports import Clock, Upstreams
 from shardforge.scheduler.budget import Budget
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job
+from shardforge.scheduler.waiting import Tasks
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.replication.positions import Attempts, Receiving
 from shardforge.sql.catalog.replication.slots import SlotState
@@ -128,8 +129,8 @@ class Instance:
     """The replication slots, while this process is the controller."""
     ends_awaited: list[asyncio.Future[None]] = field(default_factory=list)
     """The futures of those who wait for a session to end."""
-    tasks: set[asyncio.Task[None]] = field(default_factory=set)
-    """The tasks that clean up after sessions that have ended."""
+    tasks: Tasks = field(default_factory=Tasks)
+    """The work that no session waits for."""
 
     def __post_init__(self) -> None:
         self.advisory.waits.transaction_of = self.transaction_of
@@ -175,16 +176,13 @@ class Instance:
         """The session of each open transaction."""
         return {txn: pid for pid in self.sessions if (txn := self.transaction_of(pid)) is not None}
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Do something that no session waits for."""
-        task = asyncio.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        return task
+    def start(self, job: Job) -> asyncio.Task[None]:
+        """Run a job until this instance ends."""
+        return self.store.coordinator.client.host.jobs.start(job, self.tasks)
 
     async def end(self) -> None:
         """Give up what is still being done; the sessions have ended before."""
-        await cancel_all(self.tasks)
+        await self.tasks.stop()
         await self.channels.close()
         await self.advisory.close()
         if self.columnar is not None:

@@ -332,4 +332,4 @@ class Session(TransactionControl):
         """Have the temporary objects of this ended session dropped in the background, and then call `unlock`."""
         dropping = temporary.drop_in_background(self, Session)
         if unlock is not None:  # as in PostgreSQL, the next holder of an advisory lock finds the tables gone
-            _ = self.instance.spawn(temporary.unlock_after(dropping, unlock))
+            _ = self.instance.tasks.spawn(temporary.unlock_after(dropping, unlock))

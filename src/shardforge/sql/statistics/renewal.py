@@ -23,6 +23,8 @@ from shardforge.ids import INFINITY, META_SHARD
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import each, preemptible, yield_point
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
@@ -126,6 +128,7 @@ class Renewer:
         """Whether one of these must not wait: its table had no statistics, has doubled, or has other indexes."""
         self._stored_at = -DRIFT_SECONDS_MAX
         self._drift_seconds = SAMPLES_APART_SECONDS
+        self._has_begun_term = False
         self._wanted = asyncio.Event()
         self.resting = asyncio.Event()
         """Set while the controller has nothing to do."""
@@ -236,39 +239,42 @@ class Renewer:
 
     # ---- rounds ----------------------------------------------------------------------------------
 
+    def start(self, owner: Tasks) -> None:
+        """Report changes, and renew whenever this process is the controller."""
+        store, reports = self._store, self._reports
+
+        async def begin() -> None:
+            await preemptible(self._track_all())
+            store.start(Job("statistics", Lifetime.CONTROLLER, self.run, self._wait, at_once=True, end=self._end_term))
+
+        store.services.leaders.listen(self._changes)
+        counting = store.host.jobs.start(Job("change counts", Lifetime.INCARNATION, reports.send, reports.wait), owner)
+        counting.add_done_callback(lambda _: store.services.leaders.unlisten(self._changes))
+        store.host.jobs.start(Job("statistics setup", Lifetime.INCARNATION, begin, None), owner)
+
     async def run(self) -> None:
-        """Report changes, and renew whenever this process is the controller, until cancelled."""
-        self._store.services.leaders.listen(self._changes)
-        try:
-            await preemptible(self._track_all())
-            self._store.while_controller(self._control)
-            await self._reports.run()
-        finally:
-            self._store.services.leaders.unlisten(self._changes)
-
-    async def _control(self) -> None:
-        if META_SHARD in self._store.coordinator.frozen:
-            return  # nothing can be stored, and tables may only seem to be gone
-        self._reports.sums = True
-        self.resting.clear()
-        self._watches.clear()  # an earlier controller has had the changes since they were made
-        self._places.clear()
-        try:
-            await preemptible(self._track_all())
-            await self._rounds()
-        finally:
-            self._reports.sums = False
-            for memory in (self._changes.tallies, self._candidates, self._unstored):
-                memory.clear()
-
-    async def _rounds(self) -> None:
-        while True:
-            if not self._candidates and not self._unstored:
-                self._wanted.clear()
-                self.resting.set()
-                await self._wanted.wait()
-            await self._clock.sleep(ROUND_SECONDS)
+        """Renew what is due. A controller's first round finds the candidates."""
+        if self._has_begun_term:
             await preemptible(self._round())
+        elif META_SHARD not in self._store.coordinator.frozen:  # or nothing can be stored, and tables may seem gone
+            self._reports.sums = True
+            self.resting.clear()
+            self._watches.clear()  # an earlier controller has had the changes since they were made
+            self._places.clear()
+            await preemptible(self._track_all())
+            self._has_begun_term = True
+
+    async def _wait(self) -> None:
+        if not self._candidates and not self._unstored:
+            self._wanted.clear()
+            self.resting.set()
+            await self._wanted.wait()
+        await self._clock.sleep(ROUND_SECONDS)
+
+    async def _end_term(self) -> None:
+        self._reports.sums = self._has_begun_term = False
+        for memory in (self._changes.tallies, self._candidates, self._unstored):
+            memory.clear()
 
     async def _track_all(self) -> None:
         places = list(self._catalog.statistics)

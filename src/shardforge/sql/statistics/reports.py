@@ -6,12 +6,10 @@ with a process only delay a sample.
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from msgspec import Struct
 
-from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.sql.statistics.changes import ChangeCounts
@@ -19,8 +17,6 @@ from shardforge.txn.membership import Membership
 
 REPORT_SECONDS = 0.2
 """Shorter than the renewer's round, so that a table that is being loaded does not seem to be at rest."""
-
-log = logging.getLogger("shardforge.catalog")
 
 
 class Report(Struct, array_like=True):
@@ -50,17 +46,15 @@ class Reports:
         membership.calls.answer(REPORT, self._on_report)
         membership.calls.answer(COLLECT, self._on_collect)
 
-    async def run(self) -> None:
-        """Report until cancelled."""
-        while True:
-            await self._counts.begun.wait()
-            await self._clock.sleep(REPORT_SECONDS)
-            report = self._take()
-            try:
-                if report.tables:
-                    await self._membership.calls.to_controller(REPORT, report)
-            except DatabaseError as error:
-                log.debug("some changes are not counted: %s", error)
+    async def wait(self) -> None:
+        """Return when a report is due."""
+        await self._counts.begun.wait()
+        await self._clock.sleep(REPORT_SECONDS)
+
+    async def send(self) -> None:
+        """Report the changes since the last time. If that fails, they are not counted."""
+        if (report := self._take()).tables:
+            await self._membership.calls.to_controller(REPORT, report)
 
     async def collect(self) -> None:
         """Add what the other processes have not reported yet."""

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
-from shardforge.errors import DatabaseError
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.replication.moves import DROP_TRIGGERS, INSERTS, MOVE, comparison_slot
@@ -34,20 +35,27 @@ async def tables_without_deletes(source: Source, subscription: Subscription) -> 
     return {(str(schema), str(name)) for schema, name in rows}
 
 
-async def limit_comparison(instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> None:
-    """Drop the slot of the last comparison before the log that it keeps fills the source's disk."""
+def comparison_job(instance: Instance, subscription: Subscription, new_session: Callable[[], Session]) -> Job:
+    """The job that drops the slot of the last comparison before the log that it keeps fills the source's disk."""
     slot, kept = comparison_slot(subscription.slot or ""), "pg_current_wal_lsn() - restart_lsn"
     too_old = f"""SELECT slot_name FROM pg_replication_slots WHERE slot_name = {quote_literal(slot)} AND CASE
         WHEN {kept} > {LOG_BYTES_MAX} THEN {kept} > {LOG_SHARE_MAX} * pg_database_size(current_database())
         ELSE wal_status = 'lost' END"""
-    while True:
-        await instance.clock.sleep(TICK_SECONDS)
-        try:
-            with closing(await Source.connect(instance, subscription)) as source:
-                if await source.upstream.rows(too_old):
-                    await source.drop_slot(slot)
-                    log.warning('slot "%s" kept too much log, and is dropped: run the move before the switch', slot)
-                    session = new_session()
-                    await followed_by(session.execute(DROP_TRIGGERS), session.close)
-        except DatabaseError as error:
-            log.info('slot "%s" could not be looked after: %s', slot, error.message)
+
+    async def check() -> None:
+        with closing(await Source.connect(instance, subscription)) as source:
+            if await source.upstream.rows(too_old):
+                await source.drop_slot(slot)
+                log.warning('slot "%s" kept too much log, and is dropped: run the move before the switch', slot)
+                session = new_session()
+                await followed_by(session.execute(DROP_TRIGGERS), session.close)
+
+    backoff = TICK_SECONDS, TICK_SECONDS
+    return Job(
+        "migration slot",
+        Lifetime.CONTROLLER,
+        lambda: preemptible(check()),
+        TICK_SECONDS,
+        backoff=backoff,
+        subject=subscription.id,
+    )

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import closing
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,6 +17,7 @@ from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, NetworkError, internal_error
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -32,7 +32,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.subscriptions.applier import STATUS_SECONDS, Applier
 from shardforge.sql.subscriptions.first_copy import FirstCopy
-from shardforge.sql.subscriptions.moves import limit_comparison
+from shardforge.sql.subscriptions.moves import comparison_job
 from shardforge.sql.subscriptions.source import Source
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
@@ -52,8 +52,8 @@ _SETTINGS: Final = {
 log = logging.getLogger("shardforge.replication")
 
 
-async def run_subscriptions(instance: Instance) -> None:
-    """Run at the controller: keep a worker for each enabled subscription, and replace it when that is altered.
+def subscriptions_job(instance: Instance) -> Job:
+    """The job that keeps a worker for each enabled subscription, and replaces it when that is altered.
 
     A cluster that is read only runs none.
     """
@@ -64,27 +64,30 @@ async def run_subscriptions(instance: Instance) -> None:
         if any(change.kind in ("subscription", "database") for change in revision.changes) or not revision.changes:
             changed.set()
 
-    await instance.knows_role.wait()
-    catalog.listeners.append(listen)
-    instance.live.listeners.append(changed.set)
-    try:
-        while True:
-            changed.clear()
-            wanted = [
-                (database.id, found)
-                for database in catalog.databases()
-                for found in catalog.current(database.name).objects
-                if isinstance(found, Subscription) and found.enabled and instance.live.role is ClusterRole.PRIMARY
-            ]
-            await cancel_all([workers.pop(old) for old in list(workers) if old not in wanted])
-            for one in wanted:
-                if one not in workers:
-                    workers[one] = asyncio.create_task(preemptible(Worker(instance, *one).run()), name="subscription")
-            await changed.wait()
-    finally:
-        catalog.listeners.remove(listen)
-        instance.live.listeners.remove(changed.set)
-        await cancel_all(list(workers.values()))
+    async def follow() -> None:
+        await instance.knows_role.wait()
+        if listen not in catalog.listeners:
+            catalog.listeners.append(listen)
+            instance.live.listeners.append(changed.set)
+        changed.clear()
+        wanted = [
+            (database.id, found)
+            for database in catalog.databases()
+            for found in catalog.current(database.name).objects
+            if isinstance(found, Subscription) and found.enabled and instance.live.role is ClusterRole.PRIMARY
+        ]
+        await cancel_all([workers.pop(old) for old in list(workers) if old not in wanted])
+        for one in wanted:
+            if one not in workers:
+                workers[one] = instance.start(Worker(instance, *one).job())
+
+    async def end() -> None:
+        if listen in catalog.listeners:
+            catalog.listeners.remove(listen)
+            instance.live.listeners.remove(changed.set)
+        await cancel_all([workers.pop(old) for old in list(workers)])
+
+    return Job("subscriptions", Lifetime.CONTROLLER, follow, changed.wait, at_once=True, end=end)
 
 
 class Worker:
@@ -97,11 +100,16 @@ class Worker:
         self._logged_error = ""
         self._attempts = positions.Attempts(instance.clock.wall_us() - UNIX_EPOCH_TO_2000_US)
 
+    def job(self) -> Job:
+        """The worker's job. The errors of attempts are the subscription's own, so only others reach the runner."""
+        oid = self._subscription.id
+        return Job("subscription worker", Lifetime.CONTROLLER, lambda: preemptible(self.run()), None, subject=oid)
+
     async def run(self) -> None:
         """Work until this is cancelled."""
         self._instance.attempts[self._subscription.id] = self._attempts
-        care = partial(limit_comparison, self._instance, self._subscription, self._session)
-        beside = [asyncio.create_task(preemptible(care()))] if self._subscription.name == MOVE else []
+        care = comparison_job(self._instance, self._subscription, self._session)
+        beside = [self._instance.start(care)] if self._subscription.name == MOVE else []
         try:
             await followed_by(self._attempt_again(), lambda: cancel_all(beside))
         finally:

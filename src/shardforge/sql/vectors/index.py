@@ -15,7 +15,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Blocking, Clock
-from shardforge.rpc.retry import Backoff, retry
+from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import outlast
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks, cancel_all
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -68,6 +69,7 @@ class ReplicaContext:
     directory: Path | None
     lacks_space: Callable[[], bool]
     memory_left: Callable[[], int]
+    tasks: Tasks = field(default_factory=Tasks)
 
 
 class NoMemoryError(Exception):
@@ -97,14 +99,24 @@ class VectorIndex:
         """The linked vectors that the file has."""
         self._lock = asyncio.Lock()
         """Held while the entries are searched or changed."""
-        self._task = asyncio.create_task(self._run(), name="vector index")
+        job = Job(
+            "vector index",
+            Lifetime.INCARNATION,
+            self._keep_up,
+            self._wait,
+            at_once=True,
+            backoff=BACKOFF,
+            end=self._free_all,
+            stop_owner=partial(self._give_up, "is given up"),
+            subject=index.id,
+        )
+        self._task = self._coordinator.client.host.jobs.start(job, around.tasks)
         self._task.add_done_callback(lambda _: self._changes.close())
         self._task.add_done_callback(lambda _: self._idle.set())
 
     async def close(self) -> None:
         """End the task, and give the memory back."""
         await cancel_all([self._task])
-        await self._free_all()
 
     async def wait_until_current(self) -> None:
         """Return when the task has nothing left to do."""
@@ -150,23 +162,35 @@ class VectorIndex:
 
     # ---- the task ----------------------------------------------------------------------------------
 
-    async def _run(self) -> None:
+    async def _keep_up(self) -> None:
         try:
-            # Most nodes never need Faiss, whose import takes a tenth of a second.
-            await self._on_thread(partial(import_module, "shardforge.sql.vectors.entries"))
-            self._entries = await self._on_thread(partial(self._stored_entries, self._around.memory_left()))
-            await self._keep_up()
+            if self._entries is None:
+                # Most nodes never need Faiss, whose import takes a tenth of a second.
+                await self._on_thread(partial(import_module, "shardforge.sql.vectors.entries"))
+                self._entries = await self._on_thread(partial(self._stored_entries, self._around.memory_left()))
+            while await self._step():
+                pass
         except (NoMemoryError, MemoryError):
             self.refused = True
-            log.warning("vector index %s does not fit into vectors.memory: queries compute all distances", self.name)
-        except Exception:
-            log.exception("vector index %s is given up: queries compute all distances", self.name)
-        finally:
-            self.building = False
-        await self._free_all()
+            self._give_up("does not fit into vectors.memory")
+            self._task.cancel()
+            await asyncio.sleep(0)  # the cancellation arrives here, and not while the entries are freed
+        except DatabaseError:
+            self._changes.noted.set()
+            raise
+
+    async def _wait(self) -> None:
+        self.building = False
+        self._idle.set()
+        await self._changes.noted.wait()
+        self._idle.clear()
+        await self._around.clock.sleep(GATHER_SECONDS)
+
+    def _give_up(self, why: str) -> None:
+        log.warning("vector index %s %s: queries compute all distances", self.name, why)
 
     async def _free_all(self) -> None:
-        entries, self._entries = self._entries, None
+        entries, self._entries, self.building = self._entries, None, False
         if entries is not None:
             await self._free(entries)
 
@@ -191,24 +215,6 @@ class VectorIndex:
                 self._saved = len(entries.keys)
                 return entries
         return Entries(self.definition)
-
-    async def _keep_up(self) -> None:
-        async def catch_up() -> None:
-            while await self._step():
-                pass
-
-        def failed(error: DatabaseError) -> bool:  # its message may quote a row
-            log.info("vector index %s cannot read its table now: SQLSTATE %s", self.name, error.sqlstate)
-            self._changes.noted.set()
-            return True
-
-        while True:
-            await retry(catch_up, BACKOFF, self._around.clock, when=failed)
-            self.building = False
-            self._idle.set()
-            await self._changes.noted.wait()
-            self._idle.clear()
-            await self._around.clock.sleep(GATHER_SECONDS)
 
     async def _step(self) -> bool:
         """Do some of what is due. False: nothing was."""

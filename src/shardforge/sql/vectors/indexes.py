@@ -6,7 +6,6 @@ when it has the index's file from an earlier run.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -15,6 +14,7 @@ from random import Random
 
 from shardforge.config import VectorsConfig
 from shardforge.ports import Blocking, Clock
+from shardforge.scheduler.waiting import Tasks
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.sharing.journal import Revision
@@ -50,7 +50,7 @@ class VectorIndexes:
         self._around = ReplicaContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
         self._limit = config.memory
         self._indexes: dict[Definition, VectorIndex] = {}
-        self._tidying: set[asyncio.Task[None]] = set()
+        self._tidying = Tasks()
         self._closed = False
         self._is_alone = catalog.coordinator.client.is_alone
         self._defined: dict[Definition, tuple[str, Table, Index]] = {}
@@ -70,7 +70,7 @@ class VectorIndexes:
         """Give up all indexes. Their files stay."""
         self._closed = True
         self._follow(list(self._by_table))
-        await asyncio.gather(*self._tidying)
+        await self._tidying.join()
 
     @property
     def memory(self) -> int:
@@ -99,8 +99,7 @@ class VectorIndexes:
 
     async def wait_until_current(self) -> None:
         """Return when every index has caught up with the catalog and with its table, or has been given up."""
-        if self._tidying:
-            await asyncio.wait(self._tidying)
+        await self._tidying.join()
         for index in list(self._indexes.values()):
             await index.wait_until_current()
 
@@ -137,9 +136,7 @@ class VectorIndexes:
         return list(found)
 
     def _tidy_soon(self, gone: list[VectorIndex]) -> None:
-        task = asyncio.create_task(self._tidy(gone), name="dropped vector indexes")
-        self._tidying.add(task)
-        task.add_done_callback(self._tidying.discard)
+        self._tidying.spawn(self._tidy(gone), "dropped vector indexes")
 
     async def _tidy(self, gone: list[VectorIndex]) -> None:
         """Close indexes, and remove the files that no index of the catalog has."""

@@ -23,9 +23,9 @@ from typing import Final
 import msgspec
 
 from shardforge.encoding.keys import meta_key, prefix_end
-from shardforge.errors import ConsensusError, DatabaseError, QueryError
+from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.timeline.horizon import PROTECTED_START, ProtectedTimestamp, decode_protected
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
@@ -47,9 +47,8 @@ Merge = Callable[[ProtectedTimestamp, ProtectedTimestamp], ProtectedTimestamp]
 class ProtectedTimestamps:
     """The protected timestamps of the cluster."""
 
-    def __init__(self, coordinator: Coordinator, clock: Clock) -> None:
+    def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
-        self._clock = clock
         self.ended: list[Callable[[], None]] = []
         """These are called when `oldest` has a later answer. Only the controller notices other processes' changes."""
         self._answered = INFINITY
@@ -101,19 +100,17 @@ class ProtectedTimestamps:
         """End a protected timestamp, if it is there."""
         await self._change(name, lambda *_: None)
 
-    async def run(self) -> None:
-        """At the controller: end the protected timestamps that nobody renews, until cancelled."""
-        while True:
-            await self._clock.sleep(TICK_SECONDS)
-            try:
-                rows = self.rows_here()
-                self._notice(rows)
-                for name, row in rows.items():
-                    if self._coordinator.oracle.has_expired(row.renewed, row.expires_us):
-                        log.warning("the protection of old versions for backup %s has expired", name)
-                        await self._change(name, partial(_unless_renewed, name, row))
-            except DatabaseError as error:
-                log.debug("expired protected timestamps stay for now: %s", error)
+    def job(self) -> Job:
+        """The job that ends the protected timestamps that nobody renews."""
+        return Job("protected timestamps", Lifetime.CONTROLLER, self._expire, TICK_SECONDS)
+
+    async def _expire(self) -> None:
+        rows = self.rows_here()
+        self._notice(rows)
+        for name, row in rows.items():
+            if self._coordinator.oracle.has_expired(row.renewed, row.expires_us):
+                log.warning("the protection of old versions for backup %s has expired", name)
+                await self._change(name, partial(_unless_renewed, name, row))
 
     def _row(self, timestamp: Timestamp, now: Timestamp, seconds: float, *, versions: bool) -> ProtectedTimestamp:
         return ProtectedTimestamp(timestamp, self._coordinator.oracle.expiry_us(now, seconds), versions, now)

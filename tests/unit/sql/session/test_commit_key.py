@@ -172,7 +172,7 @@ async def test_a_discarded_block_leaves_nothing(_: Node, session: Session) -> No
 async def test_keys_are_kept_for_a_day(node: Node, session: Session) -> None:
     await block(session, KEY, ADD)
     assert node.instance is not None, "running"
-    collector = CommitKeyCollector(node.instance.store.coordinator, node.instance.clock)
+    collector = CommitKeyCollector(node.instance.store.coordinator)
     assert await collector.collect(RETENTION_US) == 0
     assert await collector.collect(0) == 1
     assert await collector.collect(0) == 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -16,10 +17,11 @@ from msgspec.structs import replace
 
 from shardforge.config.live import ClusterRole
 from shardforge.encoding.keys import meta_key
-from shardforge.errors import DatabaseError, StorageError
+from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.rpc.questions import Question
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
@@ -64,21 +66,14 @@ def _do_without(instance: Instance, error: StorageError) -> None:
         coordinator.write_gate.shut(hint.rstrip())
     if instance.rereading is not None:
         instance.rereading.cancel()
-    instance.rereading = instance.spawn(_read_later(instance))
+    backoff = _AGAIN_SECONDS, _AGAIN_SECONDS_MAX
+    job = Job("damaged settings", Lifetime.INCARNATION, partial(_read_repaired, instance), None, backoff=backoff)
+    instance.rereading = instance.start(job)
 
 
-async def _read_later(instance: Instance) -> None:
-    pause = _AGAIN_SECONDS
-    while True:
-        await instance.clock.sleep(pause)
-        try:
-            await _read(instance)
-        except DatabaseError as error:
-            log.debug("the settings of ALTER SYSTEM are not read yet: %s", error)
-            pause = min(2 * pause, _AGAIN_SECONDS_MAX)
-        else:
-            log.info("the settings of ALTER SYSTEM can be read again")
-            return
+async def _read_repaired(instance: Instance) -> None:
+    await _read(instance)
+    log.info("the settings of ALTER SYSTEM can be read again")
 
 
 async def _read(instance: Instance) -> None:
@@ -97,22 +92,13 @@ async def _read(instance: Instance) -> None:
 def keep_settings_current(instance: Instance, membership: Membership) -> None:
     """Keep this process's copy up to date, until its membership ends."""
     known = set(membership.roster)
-
-    async def read_again() -> None:
-        while membership.alive:
-            try:
-                await read_settings(instance)
-            except DatabaseError as error:
-                log.debug("the settings of ALTER SYSTEM are not read yet: %s", error)
-                await instance.clock.sleep(_AGAIN_SECONDS)
-            else:
-                return
+    job = Job("settings", Lifetime.INCARNATION, partial(read_settings, instance), None, backoff=(_AGAIN_SECONDS, 1.0))
 
     def on_roster() -> None:
         nonlocal known
         before, known = known, set(membership.roster)
         if before - known and membership.alive:
-            _ = instance.spawn(read_again())
+            instance.start(job)
 
     membership.calls.answer(_ALTERED, lambda _sender, _nothing: read_settings(instance))
     membership.calls.answer(_ROLE_CHANGED, lambda _sender, _nothing: _take_role(instance))

@@ -61,7 +61,7 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
         except DatabaseError as error:
             failures.append(error)
 
-    await asyncio.shield(instance.spawn(store()))  # once it is committed, all processes must hear of it
+    await asyncio.shield(instance.tasks.spawn(store()))  # once it is committed, all processes must hear of it
     if failures:
         raise failures[0]
     return Outcome("ALTER SYSTEM")

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.descriptors import SUPERUSER, Schema
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
@@ -80,7 +81,7 @@ def drop_in_background(session: SessionState, new_session: Callable[..., Dropper
     if not name:
         return None
     session.instance.process_ids.reserved.add(session.process_id)
-    return session.instance.spawn(_drop_own(session, new_session, name))
+    return session.instance.tasks.spawn(_drop_own(session, new_session, name))
 
 
 async def unlock_after(dropping: asyncio.Task[None] | None, unlock: Callable[[], None]) -> None:
@@ -107,19 +108,16 @@ def look_after_orphans(instance: Instance, store: Store, new_session: Callable[.
     peers.on_death.append(lambda _incarnation: died.set())
 
     async def drop_orphans() -> None:
+        died.clear()
         for database, schema in _all_schemas(instance):
             has_owner = await store.membership.is_listed(schema.temporary_start)
             store.membership.check()
             if not has_owner and META_SHARD not in store.coordinator.frozen:
                 await _drop(instance, new_session, database, schema.name)
 
-    async def watch() -> None:
-        while True:
-            died.clear()
-            await peers.persist(drop_orphans)
-            await died.wait()
-
-    store.while_controller(watch)
+    store.start(
+        Job("temporary schemas", Lifetime.CONTROLLER, drop_orphans, died.wait, at_once=True, backoff=(0.2, 2.0))
+    )
 
 
 def _all_schemas(instance: Instance) -> list[tuple[str, Schema]]:

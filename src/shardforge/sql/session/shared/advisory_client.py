@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from shardforge.errors import ConsensusError, DatabaseError, QueryError, Transac
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.links import BACKOFF, BATCH_SECONDS, Links
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.locks.waits import LockWaits, lock_timeout
 from shardforge.sql.session.shared.advisory_table import (
@@ -139,24 +141,27 @@ class AdvisoryClient:
             if not called.done():
                 return
 
-    async def control(self, store: Store) -> None:
-        """Keep the cluster's lock table for as long as this process is the controller."""
+    def job(self, store: Store) -> Job:
+        """The job that keeps the cluster's lock table for as long as this process is the controller."""
+        changed = asyncio.Event()
+        store.membership.listeners.append(changed.set)
+        follow = partial(self._follow_roster, store, changed)
+        return Job("advisory locks", Lifetime.CONTROLLER, follow, changed.wait, at_once=True, end=self._close_table)
+
+    async def _follow_roster(self, store: Store, changed: asyncio.Event) -> None:
         assert self._links is not None, "a client with a store has links"
-        membership, changed = store.membership, asyncio.Event()
-        table = self.table = AdvisoryTable(store.controls, membership.incarnation, self.waits, self._links.send)
-        membership.listeners.append(changed.set)
-        try:
-            while True:
-                changed.clear()
-                incarnations = await _roster_of(store, table.term)
-                await table.free_dead(incarnations)  # first, since a restarted node uses the same process ids
-                table.reclaim_locks(incarnations)
-                await changed.wait()
-        finally:
-            membership.listeners.remove(changed.set)
-            table.close()
-            if self.table is table:
-                self.table = None
+        if self.table is None:
+            self.table = AdvisoryTable(store.controls, store.membership.incarnation, self.waits, self._links.send)
+        table = self.table
+        changed.clear()
+        incarnations = await _roster_of(store, table.term)
+        await table.free_dead(incarnations)  # first, since a restarted node uses the same process ids
+        table.reclaim_locks(incarnations)
+
+    async def _close_table(self) -> None:
+        if self.table is not None:
+            self.table.close()
+        self.table = None
 
     async def close(self) -> None:
         """Send nothing more. The controller frees what is left when the process has left the roster."""

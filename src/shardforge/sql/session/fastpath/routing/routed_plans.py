@@ -137,7 +137,7 @@ class RoutedPlans:
         has_room = len(self._planning) < min(PLANNING_MAX, self._instance.plans.size_max)
         if request.text is not None and has_room and number not in self._planning:
             self._planning.add(number)
-            _ = self._instance.spawn(self._learn(number, request.text))
+            _ = self._instance.tasks.spawn(self._learn(number, request.text))
         return None
 
     async def _learn(self, number: bytes, sent: PlanText) -> None:
