@@ -202,7 +202,7 @@ async def a_delete_keeps_its_place_while_a_foreign_key_holds_the_row(s: Stage) -
     assert await ended(updated) == "ok"
     await moment()
     await s.expect(2, s.a)
-    assert len(leader_of(s).lone.running) == 2
+    assert len(leader_of(s).lone.running) == leader_of(s).locks.waiting == 2
     await sharer.run("COMMIT")
     assert (await ended(deleted), await ended(missed)) == ("ok", "ok")
     assert await s.other.rows(read(s.a)) == []

@@ -6,9 +6,8 @@ import pytest
 
 from shardforge.shard.calls.lock_messages import LockEach, LockRun
 from shardforge.shard.calls.messages import LockRow, ReadKeys, Unlock
-from shardforge.shard.leader import locking, span_locks
+from shardforge.shard.leader import locking, reclaim, span_locks
 from shardforge.sql.execute.dml import update
-from shardforge.txn import many_rows
 from tests.sim.commits.test_span_locks import LARGE, LEADER, ROWS, leader_of, play
 from tests.sim.mutation import mutated
 from tests.sim.scenes import until
@@ -70,7 +69,7 @@ async def a_row_that_another_holds_is_waited_for(cluster, large, other) -> None:
 
 MUTANTS = {
     a_run_takes_one_call_and_keeps_others_away: mutated(span_locks.widen_spans, "spans.widen(bounds)", "pass"),
-    runs_outlive_their_leader: mutated(many_rows.lock_run, "bounds_of(sorted(keys))", "()"),
+    runs_outlive_their_leader: mutated(reclaim._accept, "claim.spans", "()"),
     a_row_that_has_changed_is_looked_at_again: mutated(locking.lock_run, "> call.snapshot", "< 0"),
     a_row_that_another_holds_is_waited_for: mutated(locking.is_run_free, "other != txn", "False"),
 }
