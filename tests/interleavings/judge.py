@@ -17,6 +17,7 @@ Transactions that do not commit are judged too. A serial order excuses neither a
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 from functools import cached_property
 from itertools import permutations
@@ -163,7 +164,13 @@ class Judge:
             return False
         beside: Witness = [(one if one == step else None, self._steps[one]) for one in self._history.as_sent]
         alone = self._history.after_others(step, "ROLLBACK", self._retries)
-        return self._answers_alike(beside, self._play(beside)) and not self._answers_alike(alone, self._play(alone))
+        if not self._answers_alike(beside, self._play(beside)) or self._answers_alike(alone, self._play(alone)):
+            return False
+        (session, sql), rows = self._steps[step], self._ours.answers[step].rows
+        # The rows that it did get must be unchanged, so PostgreSQL locks just those at the scene's level.
+        narrowed = Step(session, re.sub(r"ORDER BY (\w+)", rf"WHERE \1 IN ({rows}) \g<0>", sql))
+        beside = [(one, narrowed if one == step else played) for one, played in beside]
+        return not rows or self._answers_alike(beside, self._play(beside, self._scene.level))
 
     def _has_shared_a_staying_key(self, step: int, settled: Collection[int]) -> bool:
         """Whether PostgreSQL agrees with a FOR KEY SHARE, and with all else, once nobody locks FOR UPDATE."""

@@ -84,6 +84,11 @@ REFUSED = {
     "order against real time": Planted(
         _UNEXPLAINED, "plain committed one A:add B:take", {1: Answer("UPDATE 1", "(0)")}
     ),
+    "claim of a changed row": Planted(
+        _UNEXPLAINED,
+        "plain repeatable one A:begin A:read B:add_second C:begin C:for_update A:claim A:commit C:commit",
+        {5: Answer("SELECT 1", "(2)"), 6: Answer("COMMIT")},
+    ),
     "write skew": Planted(
         _UNEXPLAINED,
         "plain serializable one A:begin A:read B:begin B:read A:add B:add_second A:commit B:commit",
