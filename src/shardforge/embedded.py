@@ -11,6 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 
+import uvloop
+
 from shardforge.client import Client, connect
 from shardforge.client.calls import Target
 from shardforge.config import Config
@@ -44,7 +46,8 @@ class EmbeddedClient(Client):
         self._node: Future[Node] = Future()
         self._end: Callable[[], object] = lambda: None
         config = replace(config, cluster=cluster, storage=storage, monitoring=monitoring)
-        self._thread = threading.Thread(target=asyncio.run, args=(self._run(config),), name="shardforge", daemon=True)
+        # The timers of uvloop do not read Python's clocks, which tests freeze.
+        self._thread = threading.Thread(target=uvloop.run, args=(self._run(config),), name="shardforge", daemon=True)
         self._thread.start()
         host, port = self._node.result().address
         super().__init__(Target(f"{host}:{port}", user, None, database, tls=False))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import resource
 import time
-from time import clock_gettime_ns, time_ns
+from collections.abc import Callable
+from time import clock_gettime_ns
 from typing import Final
+
+from shardforge import unpatched
 
 # CLOCK_BOOTTIME counts suspended time, which a lease must; other systems have the monotonic clock only.
 _MONOTONIC: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -27,13 +29,17 @@ def _read(path: str) -> bytes:
 class SystemClock:
     """`ports.Clock` by the operating system."""
 
+    def __init__(self, wall_ns: Callable[[], int] = unpatched.wall_ns) -> None:
+        """A server shares its process with no test, so it passes `time.time_ns`, which is cheaper."""
+        self._wall_ns = wall_ns
+
     def monotonic_ns(self) -> int:
         """Nanoseconds since boot, suspend included."""
         return clock_gettime_ns(_MONOTONIC)
 
     def wall_us(self) -> int:
         """Microseconds since 1970-01-01 UTC."""
-        return time_ns() // 1000
+        return self._wall_ns() // 1000
 
     def busy_ns(self) -> tuple[int, int]:
         """The nanoseconds for which this thread has run, and has waited for a core. Only Linux tells the latter."""
@@ -49,4 +55,4 @@ class SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         """Return after `seconds`."""
-        await asyncio.sleep(seconds)
+        await unpatched.sleep(seconds)

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, cast
 
+from shardforge import unpatched
 from shardforge.errors import NetworkError
 from shardforge.scheduler.waiting import cancel_all
 
@@ -194,7 +195,7 @@ class Listener:
     def _accept(self, listening: socket.socket) -> None:
         for _ in range(BACKLOG):
             try:
-                sock, _address = listening.accept()
+                sock = unpatched.accept(listening)
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
@@ -346,7 +347,7 @@ def cannot_listen(host: str, port: int, error: OSError) -> NetworkError:
 
 
 def _listening(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
-    sock = socket.socket(family, kind, protocol)
+    sock = unpatched.Socket(family, kind, protocol)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:

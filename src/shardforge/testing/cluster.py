@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import socket
 import threading
 import uuid
 from collections.abc import Callable, Coroutine, Iterator
@@ -21,6 +20,9 @@ from dataclasses import replace
 from typing import Any, TypeVar
 from urllib.parse import quote
 
+import uvloop
+
+from shardforge import unpatched
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.ids import ShardId
@@ -47,7 +49,7 @@ class Cluster:
         self._key = ClusterKey(secrets.token_hex(32), required=True)
         self._ports = dict(zip(range(1, nodes + 1), _free_ports(nodes), strict=True))
         self._running: dict[int, Node] = {}
-        self._loop = asyncio.new_event_loop()
+        self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
         self._thread.start()
 
@@ -204,7 +206,7 @@ async def _all(made: Cluster, nodes: int) -> None:
 
 def _free_ports(count: int) -> list[int]:
     """Ports that nothing listens on now."""
-    sockets = [socket.socket() for _ in range(count)]
+    sockets = [unpatched.Socket() for _ in range(count)]
     try:
         for one in sockets:
             one.bind(("127.0.0.1", 0))

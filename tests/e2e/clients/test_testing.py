@@ -262,7 +262,7 @@ def run_python(folder: Path, *arguments: str) -> str:
 def test_the_plugin_gives_each_library_a_fresh_database_and_drops_it_beside_open_pools(tmp_path: Path) -> None:
     [printed] = blocks("python.md", "python", "With pytest")
     (tmp_path / "test_user.py").write_text(printed + PLUGIN_TEST)
-    assert "8 passed" in run_python(tmp_path, "-m", "pytest", "-q", "-p", "no:cacheprovider")
+    assert "8 passed" in run_python(tmp_path, "-m", "pytest", "-q", "-p", "no:django", "-p", "no:cacheprovider")
 
 
 DJANGO_SETTINGS = """
@@ -291,3 +291,64 @@ def test_the_manuals_runner_gives_djangos_tests_a_database(tmp_path: Path) -> No
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
     (tmp_path / "test_groups.py").write_text(DJANGO_TEST)
     assert "Ran 4 tests" in run_python(tmp_path, "-m", "django", "test", "--settings", "settings")
+
+
+PATCHING_TEST = """
+import random
+from datetime import UTC, date, datetime, timedelta
+from unittest.mock import patch
+
+import pytest
+import time_machine
+from django.contrib.auth.models import User
+from django.db import connection
+from freezegun import freeze_time
+
+import shardforge
+
+BEGAN = datetime.now(UTC)
+TIMES = "SELECT now(), uuid_extract_timestamp(uuid_generate_v1()), pg_sleep(0.3), clock_timestamp()"
+
+def assert_true_times(row):
+    now, in_uuid, _, later = row
+    assert BEGAN < now <= in_uuid < later - timedelta(seconds=0.25) < BEGAN + timedelta(hours=1)
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("travel", "year"), [(freeze_time, 2020), (freeze_time, 2090), (time_machine.travel, 2020)])
+def test_only_the_application_travels(travel, year):
+    with travel(f"{year}-01-01"), connection.cursor() as cursor:
+        User.objects.create(username="ann")
+        assert User.objects.dates("date_joined", "year").get() == date(year, 1, 1)
+        cursor.execute('CREATE EXTENSION IF NOT EXISTS "uuid-ossp"')
+        assert_true_times(cursor.execute(TIMES).fetchone())
+
+def test_an_embedded_node_lives_in_frozen_time(tmp_path):
+    with freeze_time("2020-01-01"), shardforge.connect(tmp_path) as database:
+        database.execute('CREATE EXTENSION "uuid-ossp"')
+        assert_true_times(database.execute(TIMES).rows[0])
+
+@pytest.mark.django_db(transaction=True)
+def test_no_node_calls_a_mock(shardforge_cluster):
+    names = ["uuid.uuid4", "socket.socket", "time.perf_counter"]
+    mocks = {name: patch(name).start() for name in names}
+    try:
+        connection.close()
+        shardforge_cluster.kill(lost := shardforge_cluster.serving)
+        shardforge_cluster.restart(lost)
+        assert shardforge_cluster.serving
+        with connection.cursor() as cursor:
+            cursor.execute("CREATE TEMP TABLE drawn (id uuid PRIMARY KEY, number float UNIQUE)")
+            for _ in range(2):
+                random.seed(1)
+                cursor.execute("INSERT INTO drawn SELECT gen_random_uuid(), random() FROM generate_series(1, 2000)")
+    finally:
+        patch.stopall()
+    assert [name for name, mock in mocks.items() if mock.called] == []
+"""
+
+
+def test_nodes_follow_nothing_that_a_suite_of_pytest_django_patches(tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text(blocks("python.md", "python", "With Django")[1])
+    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS + 'TIME_ZONE = "UTC"')
+    (tmp_path / "test_patches.py").write_text(PATCHING_TEST)
+    assert "5 passed" in run_python(tmp_path, "-m", "pytest", "-qx", "--ds=settings", "-p", "no:cacheprovider")

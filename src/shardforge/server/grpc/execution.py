@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from shardforge.errors import (
@@ -47,6 +46,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.transaction.commit_key import COMMITTED_BEFORE, committed_before
 from shardforge.sql.session.transaction.repetition import repeated
+from shardforge.unpatched import perf_counter
 from shardforge.v1 import database_pb2 as pb
 
 if TYPE_CHECKING:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
@@ -156,7 +157,7 @@ class Gateway:
         """A connection to the server that it knows by a name."""
         assert self._folder is not None, "made at the start"
         own = self._folder / name
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        sock = unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             sock.setblocking(False)
             sock.bind(str(own))
@@ -221,7 +222,7 @@ def _load_service() -> type[Service]:
     """Load gRPC, which takes a while, and remove what killed nodes have left: on a thread."""
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or it writes to stderr whenever a client is lost
     for path in Path(tempfile.gettempdir()).glob(f"{FOLDER}*/{SOCKET}"):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        with unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
             try:
                 probe.connect(str(path))
             except ConnectionRefusedError:

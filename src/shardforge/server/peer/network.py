@@ -15,10 +15,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import uuid
 from collections import deque
 from collections.abc import Awaitable, Callable
 
+from shardforge import unpatched
 from shardforge.cluster.claims import Claims
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import split_address
@@ -69,7 +69,7 @@ class PeerNetwork:
         self.node = node
         self.cluster_id = cluster_id
         """Empty until this node belongs to a cluster; it may then only `ask`."""
-        self.claims = Claims(uuid.uuid4().hex)
+        self.claims = Claims(unpatched.uuid4().hex)
         self.claims.on_higher = self._disconnect
         self.frames_received = 0
         self._tls = tls

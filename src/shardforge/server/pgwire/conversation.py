@@ -9,7 +9,6 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
@@ -55,6 +54,7 @@ from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.types.encodings import UTF8
 from shardforge.txn.row_locks import RowLocks
+from shardforge.unpatched import perf_counter
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import enum
 from functools import partial
-from time import perf_counter
 from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
@@ -28,6 +27,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.preparing.scripts import statements
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.results.parked import Parked
+from shardforge.unpatched import perf_counter
 
 if TYPE_CHECKING:
     from shardforge.server.pgwire.connection import Connection

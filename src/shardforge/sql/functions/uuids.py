@@ -10,6 +10,7 @@ import secrets
 import uuid
 from typing import Final
 
+from shardforge import unpatched
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import timestamptz_pl_interval
@@ -28,7 +29,14 @@ _GREGORIAN_TO_2000_US: Final = 12_219_292_800_000_000 + UNIX_EPOCH_TO_2000_US
 @implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4")
 def gen_random_uuid() -> bytes:
     """A version 4 UUID."""
-    return uuid.uuid4().bytes
+    return unpatched.uuid4().bytes
+
+
+def uuid_of_now(address: int) -> bytes:
+    """A version 1 UUID with this hardware address."""
+    ticks = unpatched.wall_ns() // 100 + (_GREGORIAN_TO_2000_US - UNIX_EPOCH_TO_2000_US) * 10
+    time = (ticks & 0xFFFF_FFFF) << 32 | (ticks >> 32 & 0xFFFF) << 16 | ticks >> 48
+    return uuid.UUID(int=time << 64 | secrets.randbits(14) << 48 | address, version=1).bytes
 
 
 @implements("uuidv7", "uuidv7_interval", context=True)

@@ -13,6 +13,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.strings.encoding import digested
 from shardforge.sql.functions.strings.text import concatenate
+from shardforge.sql.functions.uuids import uuid_of_now
 
 
 def _of_name(version: int, make: Callable[..., Any], space: bytes, name: str) -> bytes:
@@ -25,7 +26,7 @@ implements("uuid_ns_dns")(lambda: uuid.NAMESPACE_DNS.bytes)
 implements("uuid_ns_url")(lambda: uuid.NAMESPACE_URL.bytes)
 implements("uuid_ns_oid")(lambda: uuid.NAMESPACE_OID.bytes)
 implements("uuid_ns_x500")(lambda: uuid.NAMESPACE_X500.bytes)
-implements("uuid_generate_v1")(lambda: uuid.uuid1().bytes)
+implements("uuid_generate_v1")(lambda: uuid_of_now(uuid.getnode()))
 implements("uuid_generate_v3")(partial(_of_name, 3, hashlib.md5))
 implements("uuid_generate_v5")(partial(_of_name, 5, hashlib.sha1))
 
@@ -33,4 +34,4 @@ implements("uuid_generate_v5")(partial(_of_name, 5, hashlib.sha1))
 @implements("uuid_generate_v1mc")
 def uuid_generate_v1mc() -> bytes:
     """A time-based UUID with a random address in place of the machine's."""
-    return uuid.uuid1(node=secrets.randbits(48) | 1 << 40).bytes
+    return uuid_of_now(secrets.randbits(48) | 1 << 40)

@@ -1,0 +1,37 @@
+"""Clocks, sleep, randomness and sockets that stay real when a user's test replaces those of the standard library.
+
+An embedded node shares its process with such tests. `mock.patch` and pytest-socket replace an attribute of a module,
+so a reference that was taken before is safe. freezegun also replaces every module's reference to Python's usual
+clocks, and time-machine replaces the wall clock inside the interpreter.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from asyncio import sleep
+from collections.abc import Callable
+from functools import partial
+from socket import socket as Socket  # noqa: N812  # it is a class
+from time import CLOCK_MONOTONIC, CLOCK_REALTIME, clock_gettime
+from typing import Final
+from uuid import uuid4
+
+__all__ = ["Socket", "accept", "perf_counter", "sleep", "uuid4", "wall_ns"]
+
+perf_counter: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_MONOTONIC)
+
+_Timespec: Final = ctypes.c_long * 2
+_libc_clock: Final = ctypes.PyDLL(None).clock_gettime  # CDLL would give the interpreter's lock away for each call
+
+
+def wall_ns() -> int:
+    """Nanoseconds since 1970-01-01 UTC. It costs several times as much as `time.time_ns`."""
+    now = _Timespec()
+    _libc_clock(CLOCK_REALTIME, now)
+    return int(now[0] * 1_000_000_000 + now[1])
+
+
+def accept(listening: Socket) -> Socket:
+    """The next connection. `socket.accept` would make it of whichever class its module has now."""
+    descriptor, _address = listening._accept()  # type: ignore[attr-defined]
+    return Socket(listening.family, listening.type, listening.proto, descriptor)
