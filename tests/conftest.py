@@ -9,7 +9,9 @@ import gc
 import inspect
 import logging
 import os
+import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -108,6 +110,15 @@ def loggers_as_in_a_new_process() -> None:
         logger.propagate = True
 
 
+@pytest.fixture(scope="module")
+def module_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A folder that the tests of a file share. Like `tmp_path`, it stays only after a failure."""
+    folder, failed = tmp_path_factory.mktemp(request.path.stem), request.session.testsfailed
+    yield folder
+    if request.session.testsfailed == failed:
+        shutil.rmtree(folder)
+
+
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run a test that is a coroutine on uvloop, as nodes do, or on the loop that its parameter `loop` names."""
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
@@ -118,8 +129,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 @pytest.fixture(autouse=True)
-def no_fast_path_fails() -> Iterator[None]:
+def no_fast_path_fails(request: pytest.FixtureRequest) -> Iterator[None]:
     """The ordinary way gives the right answer after a fast path has failed, so no assertion of a test would notice."""
+    if "tmp_path" in request.fixturenames:
+        request.getfixturevalue("tmp_path")  # so that the servers' logs in it are removed only after this check
     failures = fast_paths.failures
     before = failures.count
     yield

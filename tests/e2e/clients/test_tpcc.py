@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
@@ -49,9 +50,9 @@ class Loaded(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def loaded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Loaded]:
+def loaded(module_path: Path) -> Iterator[Loaded]:
     with partitionable() as network:
-        cluster = ClusterProcesses(tmp_path_factory.mktemp("tpcc"), network=network, settings=SETTINGS)
+        cluster = ClusterProcesses(module_path, network=network, settings=SETTINGS)
         try:
             cluster.grow(3)
             yield Loaded(cluster, network, asyncio.run(_load(_connector(cluster))))

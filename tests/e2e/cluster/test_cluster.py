@@ -26,9 +26,9 @@ STARVED_SHARE = 0.8
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
     """Three nodes. Each test leaves all of them running."""
-    made = ClusterProcesses(tmp_path_factory.mktemp("cluster"))
+    made = ClusterProcesses(module_path)
     try:
         made.grow(3)
         yield made

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -24,9 +25,9 @@ Connection = psycopg.Connection[tuple[Any, ...]]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
     trust = {"SHARDFORGE_SECURITY_AUTHENTICATION": "trust"}
-    made = ClusterProcesses(tmp_path_factory.mktemp("followers"), settings=STEADY | trust)
+    made = ClusterProcesses(module_path, settings=STEADY | trust)
     made.grow(3)
     yield made
     made.kill()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -27,8 +28,8 @@ SETTINGS = {
 
 
 @pytest.fixture
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(tmp_path_factory.mktemp("load"), settings=SETTINGS)
+def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
+    made = ClusterProcesses(module_path, settings=SETTINGS)
     try:
         made.grow(3)
         yield made

@@ -26,9 +26,9 @@ SLOW = partial(pytest.param, marks=pytest.mark.slow)
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
     """Each test finds one data shard, and leaves one."""
-    with three_nodes(tmp_path_factory.mktemp("merge"), SETTINGS) as made:
+    with three_nodes(module_path, SETTINGS) as made:
         yield made
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -19,9 +20,9 @@ COUNTS = "SELECT count(*), count(DISTINCT id) FROM big"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
     """A cluster whose shards have split by themselves, beside a writer."""
-    with three_nodes(tmp_path_factory.mktemp("split"), {"SHARDFORGE_SHARDING_MAX_SHARD_SIZE": "4MB"}) as made:
+    with three_nodes(module_path, {"SHARDFORGE_SHARDING_MAX_SHARD_SIZE": "4MB"}) as made:
         with writing(made):
             fill(made, ROWS)
             until(lambda: len(shards_of(made)) >= SHARDS_MIN)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,8 +21,8 @@ LASTING_SECONDS = 4.0
 
 
 @pytest.fixture(scope="module")
-def grown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Spread]:
-    folder = tmp_path_factory.mktemp("spread")
+def grown(module_path: Path) -> Iterator[Spread]:
+    folder = module_path
     made = Spread(folder, rows=ROWS, size="1MB", threshold=0.2, seconds=SECONDS_MAX, rest=REST_SECONDS)
     try:
         made.load(3)

@@ -29,8 +29,8 @@ ROWS = 3000
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(tmp_path_factory.mktemp("damage"), settings=SETTINGS)
+def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
+    made = ClusterProcesses(module_path, settings=SETTINGS)
     try:
         made.grow(3)
         with made.connect() as connection:

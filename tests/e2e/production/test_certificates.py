@@ -24,8 +24,8 @@ PASSWORD = {"PGPASSWORD": "first"}
 
 
 @pytest.fixture(scope="module")
-def certs(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("authority") / "certs"
+def certs(module_path: Path) -> Path:
+    folder = module_path / "certs"
     for words in (["ca"], ["node", "127.0.0.1"], ["client", "ann"]):
         command("cert", *words, "--dir", folder).check_returncode()
     return folder

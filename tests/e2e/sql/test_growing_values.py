@@ -40,8 +40,8 @@ OTHERS = (
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
-    made = ServerProcess(tmp_path_factory.mktemp("values"), settings={"SHARDFORGE_CLUSTER_MEMORY": f"{LIMIT_MB}MB"})
+def node(module_path: Path) -> Iterator[ServerProcess]:
+    made = ServerProcess(module_path, settings={"SHARDFORGE_CLUSTER_MEMORY": f"{LIMIT_MB}MB"})
     try:
         made.start()
         assert state_of(made, "CREATE AGGREGATE gathered(text) (sfunc = array_append, stype = text[])") is None
