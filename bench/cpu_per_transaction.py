@@ -29,7 +29,6 @@ from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler
-from shardforge.server.pgwire.connection import Connection
 from shardforge.sql.session.session import Session
 
 SCALE = 5
@@ -115,7 +114,7 @@ class Client(asyncio.Transport):
         self._loop = asyncio.get_running_loop()
         self._done: asyncio.Future[None] | None = None
         self._sent: list[bytes] = []
-        self.connection = Connection(node.sessions, set())
+        self.connection = node.server.connection(False)
         self.connection.connection_made(self)
 
     async def log_in(self) -> None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from random import Random
 
 from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, CallHandler
+from shardforge.server.peer.network import PeerNetwork
 
 
 class Fabric:
@@ -23,6 +25,11 @@ class Fabric:
         """The network as `node` sees it; a node that comes back gets a new one."""
         self.nodes[node] = LocalNetwork(self, node)
         return self.nodes[node]
+
+    def endpoint(self, node: NodeId) -> NodeNetwork:
+        """The same for a whole `Node`."""
+        made = self.nodes[node] = NodeNetwork(self, node)
+        return made
 
     def remove(self, node: NodeId) -> None:
         """Nothing reaches the node any more."""
@@ -47,7 +54,7 @@ class LocalNetwork:
         self._fabric = fabric
         self._node = node
         self._take: Callable[[NodeId, bytes], None] = lambda _sender, _frame: None
-        self._answer: dict[str, CallHandler] = {}
+        self._answer: dict[bytes, CallHandler] = {}
         self._reached: Counter[NodeId] = Counter()
 
     def set_address(self, node: NodeId, address: str) -> None:
@@ -92,9 +99,9 @@ class LocalNetwork:
         if to is None:
             raise NetworkError(f"node {node} cannot be reached", "08006")
         self._reached[node] += 1
-        if method not in to._answer:
+        if method.encode() not in to._answer:
             raise NetworkError(f"node {node} does not know {method}", "57P03")
-        answer = to._answer[method](self._node, body)
+        answer = to._answer[method.encode()](self._node, body)
         if isinstance(answer, bytes):
             return answer
         answering = asyncio.ensure_future(answer)
@@ -126,7 +133,20 @@ class LocalNetwork:
 
     def serve(self, method: str, handler: CallHandler) -> None:
         """Who answers calls of a method."""
-        self._answer[method] = handler
+        self._answer[method.encode()] = handler
+
+
+class NodeNetwork(LocalNetwork, PeerNetwork):
+    """Members come over the fabric, and operators over TCP."""
+
+    def __init__(self, fabric: Fabric, node: NodeId) -> None:
+        PeerNetwork.__init__(self, node, "", Random(node))
+        super().__init__(fabric, node)
+        self._answer = self._handlers.of_members
+
+    @property
+    def nodes(self) -> list[NodeId]:
+        return list(self._fabric.nodes)
 
 
 def no_peers() -> LocalNetwork:

@@ -9,8 +9,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from shardforge.config import Config
-from shardforge.ids import NodeId
-from shardforge.node import Founding, Node
+from shardforge.node import Environment, Founding, Node
 from shardforge.testing import Cluster, cluster
 from tests.fabric import Fabric
 from tests.inprocess import MEMORY
@@ -31,15 +30,19 @@ async def until(holds: Callable[[], object]) -> None:
 class Three:
     """Three nodes that share a fabric."""
 
+    count, factor = 3, 3
+
     def __init__(self) -> None:
         self.fabric = Fabric()
         self.nodes: dict[int, Node] = {}
 
     async def start(self) -> None:
-        for number in (1, 2, 3):
-            config = replace(FAST, cluster=replace(FAST.cluster, node_id=number))
-            network = self.fabric.network(NodeId(number))
-            self.nodes[number] = Node(config, founding=Founding("", {1: "", 2: "", 3: ""}, network=network))
+        founding = Founding("three", dict.fromkeys(range(1, self.count + 1), ""))
+        for number in founding.addresses:
+            replication = replace(FAST.replication, factor=self.factor)
+            config = replace(FAST, cluster=replace(FAST.cluster, node_id=number), replication=replication)
+            environment = Environment(open_network=lambda *_, node=number: self.fabric.endpoint(node))
+            self.nodes[number] = Node(config, environment, founding=founding)
         await asyncio.gather(*(node.start() for node in self.nodes.values()))
         await until(lambda: all(node.instance for node in self.nodes.values()))
 

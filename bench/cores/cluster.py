@@ -1,6 +1,6 @@
 """Real nodes on virtual cores, with their rows spread over shards.
 
-A cluster replaces the ports in the product's modules, and never stops its nodes. So it needs a process of its own.
+A cluster never stops its nodes, so it needs a process of its own.
 """
 
 from __future__ import annotations
@@ -9,17 +9,20 @@ import gc
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import rocksdict
 
-import shardforge.node.node as composition
 from bench.cores.clients import Client, Script, text_of
 from bench.cores.loop import Core, Timing, World
 from bench.scale.shapes import Shape
+from shardforge.cluster.processes import RESERVING_PROCESSES
 from shardforge.config import Config
 from shardforge.ids import NodeId
+from shardforge.node import Environment, Node
 from shardforge.server.server import Server
+from shardforge.server.siblings import Siblings
 from shardforge.sql.session.session import Session
 
 FIRST_PORT = 7000
@@ -35,13 +38,15 @@ class Cluster:
 
     def __init__(self, shape: Shape, schema: str, folder: Path, timing: Timing) -> None:
         self.world = World(timing)
-        self.nodes: list[composition.Node] = []
+        self.nodes: list[Node] = []
         self._folder = folder
         self._processes = shape.processes
         self._count_batches()
         with self.world.timed(work=SETUP_WORK):
             for _ in range(shape.machines):
-                first, *others = self._shared_memory()
+                # The leases on a page need one clock. The cores count the same virtual time, and the earliest runs
+                # next. So a reader's clock is never behind the moment at which a note was posted.
+                first, *others = Siblings.for_each_of(shape.processes)
                 machine = self._add_node(None, first)
                 if len(self.nodes) == 1:
                     self._execute(text_of(schema))
@@ -59,7 +64,7 @@ class Cluster:
         for core, node in zip(self.world.cores, self.nodes, strict=True):
             if not self._is_spared(node):
                 core.enter()
-                clients += [Client(core, node.server._connection(False), script) for _ in range(each)]
+                clients += [Client(core, node.server.connection(False), script) for _ in range(each)]
         for client in clients:
             client.begin()
         self.world.run_until(lambda: all(client.idle for client in clients))
@@ -78,19 +83,9 @@ class Cluster:
         """The cores of the controller, and of the processes that lead shards of rows."""
         return [core for core, node in zip(self.world.cores, self.nodes, strict=True) if node.services.leaders.led]
 
-    def _shared_memory(self) -> list[dict[str, Any]]:
-        if self._processes == 1:
-            return [{}]
-        from bench.cores.machines import shared_memory  # the baseline cannot import this
-
-        return shared_memory(self._processes)
-
-    def _is_spared(self, node: composition.Node) -> bool:
-        if self._processes == 1:
-            return False
-        from bench.cores.machines import is_spared
-
-        return is_spared(node, self._processes)
+    def _is_spared(self, node: Node) -> bool:
+        """Whether a node gets no clients, because it is the first process of a large machine."""
+        return node.machine is None and self._processes >= RESERVING_PROCESSES
 
     def _count_batches(self) -> None:
         make, counts = rocksdict.WriteBatch, self.world.counts
@@ -101,20 +96,20 @@ class Cluster:
 
         rocksdict.WriteBatch = counted
 
-    def _add_node(self, machine: NodeId | None, shared: dict[str, Any]) -> NodeId:
+    def _add_node(self, machine: NodeId | None, siblings: Siblings) -> NodeId:
         core, number = Core(self.world), len(self.nodes) + 1
         port = FIRST_PORT + len(self.nodes)
 
-        async def listen(server: Server, _sockets: object, **_options: object) -> tuple[str, int]:
-            self.world.listeners[port] = core, server._peers.accept
+        async def listen(_server: Server) -> tuple[str, int]:
+            self.world.listeners[port] = core, node.network.accept
             return "127.0.0.1", port
 
-        Server.listen = listen
-        composition.SystemClock = composition.ThreadBlocking = lambda: core
+        environment = Environment(
+            clock=core, random=Random(number), open_threads=lambda: core, listen=listen, siblings=siblings
+        )
         folder = self._folder / (str(number) if machine is None else f"{machine}/process_{number - machine + 1}")
         seeds = [f"127.0.0.1:{FIRST_PORT}"] if self.nodes else []
-        node = composition.Node(_config(port, folder), seeds=seeds, machine=machine, **shared)
-        node._random.seed(number)
+        node = Node(_config(port, folder), environment, seeds=seeds, machine=machine)
         self.nodes.append(node)
         core.complete(node.start())
         self.world.run_until(lambda: node.instance is not None)

@@ -56,6 +56,14 @@ class Blocking(Protocol):
         ...
 
 
+class Threads(Blocking, Protocol):
+    """`Blocking`, as its owner has it."""
+
+    def close(self) -> None:
+        """Let accepted calls finish, and end the threads."""
+        ...
+
+
 def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequence[int], done: Synced) -> None:
     """`Blocking.sync_files` by one `run` for each file."""
     errors: dict[int, OSError] = {}

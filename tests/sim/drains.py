@@ -68,6 +68,7 @@ def draining() -> Iterator[list[int]]:
     drained: list[int] = []
     with (
         patch.dict(KINDS, {"drain": lambda *fault: drain(drained, *fault)}),
+        patch.object(SimNode, "stops_when_dismissed", False),
         patch.object(run._Cluster, "compare", compare_whole),
     ):
         yield drained

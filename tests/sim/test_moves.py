@@ -9,6 +9,7 @@ import pytest
 
 from shardforge.cluster import splitpoint
 from shardforge.ids import ShardId
+from shardforge.node import parts
 from shardforge.node.controller.splits import ShardSplitter
 from shardforge.shard.leader.reads import Passes
 from shardforge.sim import cluster
@@ -70,7 +71,7 @@ def test_conditions_are_evaluated_where_shards_are_led(monkeypatch: pytest.Monke
 
         return sifted
 
-    monkeypatch.setattr(cluster, "read_remote_filter", counted)
+    monkeypatch.setattr(parts, "read_remote_filter", counted)
     assert_sound(
         320, minutes=MINUTES, workload="ddl", nodes=5, faults=("move", "split"), until=lambda _: left_out > 1_000
     )
@@ -87,5 +88,5 @@ def _newest_layout_only(data: bytes) -> Passes:
 @pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_remote_filter_that_leaves_out_rows_of_older_layouts_is_noticed() -> None:
-    with patch.object(cluster, "read_remote_filter", _newest_layout_only):
+    with patch.object(parts, "read_remote_filter", _newest_layout_only):
         assert_noticed(minutes=0.05, workload="ddl", nodes=5, faults=("move", "split"), by="rows by the index")

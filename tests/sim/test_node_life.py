@@ -164,8 +164,7 @@ def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: i
         client = await busy_client(cluster, 2)
         terms, began = [replica.group.term for replica in cluster[2].host.replicas], now()
         writing = writer.start(*["UPDATE t SET v = v - 1 WHERE id % 10 = 0"] * 10)
-        await cluster[1].lifecycle.hand_over()
-        await cluster.crash(1)
+        await cluster[1].stop()
         assert await writing == "ok"
         await writer.run("CREATE TABLE u (a int)")
         assert now() - began < 2
@@ -211,4 +210,4 @@ def test_a_failure_to_begin_is_told_and_the_next_attempt_serves(monkeypatch: pyt
 
     monkeypatch.setattr(Incarnation, "begin", failing)
     with pytest.raises(RuntimeError, match='"incarnations" has failed'):
-        run_scene(scene, nodes=1)
+        run_scene(scene)

@@ -15,7 +15,6 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import DROP
 from shardforge.node.membership.discovery import find_cluster
 from shardforge.rpc.calls import pack
-from shardforge.shard.disk.files import MemoryFiles
 from shardforge.sim.run import play
 from shardforge.sim.world import SimClock, World
 from shardforge.sql.session.cluster import system_settings
@@ -80,12 +79,12 @@ def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt() -> None:
         client, node = await cluster.session(1), cluster[3]
         await client.run("CREATE TABLE t (id int PRIMARY KEY)")
         await cluster.crash(3)
-        copy = {shard: MemoryFiles(one.engine.crash(), one.log.crash(), {}) for shard, one in node._files.items()}
+        copy = node.disk.after_crash()
         await cluster.restart(3)
         await client.run(*(f"INSERT INTO t VALUES ({number})" for number in range(8)))
         await asyncio.sleep(0.5)
         await cluster.crash(3)
-        node._files = copy
+        node.disk = copy
         node.start()
         await until(lambda: any("old copy" in failure for failure in node.failures))
         await until(lambda: sum(one.is_whole and 3 in one.group.members.voters for one in node.host.replicas) == 3)

@@ -28,7 +28,8 @@ from pathlib import Path
 
 from shardforge.adapters.logs import console
 from shardforge.cli.output import EXIT_SUPERSEDED
-from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, Launch, run_process
+from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, run_process
+from shardforge.cli.serve import Launch
 from shardforge.cluster.processes import Restarts, advertised, divided, settings_of
 from shardforge.config import Config, join_address, split_address
 from shardforge.config.live import reloaded

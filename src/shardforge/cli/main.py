@@ -123,12 +123,12 @@ def _serve(settings: Config, source: Callable[[], Config]) -> bool:
         if code not in (0, EXIT_LEFT):
             raise typer.Exit(code)
         return code == EXIT_LEFT
-    from shardforge.cli.serve import serve
+    from shardforge.cli.serve import Launch, serve
     from shardforge.node import Node
     from shardforge.node.membership.record import SupersededError
 
     try:
-        return serve(settings, partial(Node, sockets=sockets, listening_since=since, source=source))
+        return serve(settings, partial(Node, environment=Launch(source, since).environment(sockets)))
     except SupersededError as error:
         explain(error)
         raise typer.Exit(EXIT_SUPERSEDED) from None

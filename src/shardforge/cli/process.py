@@ -15,10 +15,10 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 from struct import Struct
-from typing import Any, NamedTuple
+from typing import Any
 
 from shardforge.cli.output import EXIT_SUPERSEDED, EXIT_UNUSABLE, explain
-from shardforge.cli.serve import serve
+from shardforge.cli.serve import Launch, serve
 from shardforge.cluster.processes import RESERVING_PROCESSES
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
@@ -52,13 +52,6 @@ GATHER_SECONDS = 2.0
 log = logging.getLogger("shardforge.machine")
 
 
-class Launch(NamedTuple):
-    """The arguments of `Node` that all processes of a machine share."""
-
-    source: Callable[[], Config]
-    listening_since: float | None
-
-
 def run_process(
     config: Config,
     launch: Launch,
@@ -81,7 +74,6 @@ def run_process(
         loop = asyncio.get_running_loop()
         listeners.append(lambda *message: loop.call_soon_threadsafe(child.hear, *message))
         if machine is not None:
-            assert node.peering is not None, "started"
             node.peering.network.set_address(machine, seeds[0])  # both may have other ports than last time
             if number_of(folder) > config.cluster.processes_used:
                 child.leave()
@@ -90,7 +82,10 @@ def run_process(
     try:
         if machine is not None and is_foreign(folder):
             _retire(folder)
-        make = partial(Node, seeds=seeds, sockets=sockets, machine=machine, siblings=siblings, **launch._asdict())
+        environment = launch.environment(
+            sockets, siblings, hands_on=machine is None and config.cluster.processes_used > 1
+        )
+        make = partial(Node, environment=environment, seeds=seeds, machine=machine)
         left = serve(config, make, ready)
     except DatabaseError as error:
         explain(error)
@@ -110,7 +105,6 @@ class Child:
     """Does on a node's event loop what the parent asks for."""
 
     def __init__(self, node: Node, line: socket.socket) -> None:
-        assert node.server is not None, "started"
         assert node.server.listener is not None, "started"
         self._node = node
         self._server = node.server
@@ -165,7 +159,6 @@ class Child:
             self._listener.release_clients()
 
     async def _report_exit(self, incarnation: int) -> None:
-        assert self._node.services is not None, "started"
         try:
             await self._node.services.oracle.report_exit(incarnation)
         except DatabaseError as error:  # the controller finds it out a little later
@@ -185,7 +178,6 @@ class Child:
 
     async def _leave(self) -> None:
         node = self._node
-        assert node.operations is not None, "started"
         while True:
             try:
                 return await node.operations.leave(node.id)

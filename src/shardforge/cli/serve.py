@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
+import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from time import perf_counter
+from time import perf_counter, time_ns
+from typing import NamedTuple
 
 import typer
 import uvloop
 
 from shardforge import limits
 from shardforge.adapters.alarm import Alarm
+from shardforge.adapters.clock import SystemClock
 from shardforge.adapters.collector import collection_times, frozen_garbage_job, keep_collections_short
 from shardforge.adapters.files import allow_many_files
 from shardforge.adapters.logs import speak_early
@@ -22,16 +25,37 @@ from shardforge.adapters.long_turns import LongTurns
 from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config, join_address
 from shardforge.config.values import is_wildcard
-from shardforge.node import Node
+from shardforge.node import Environment, Node
 from shardforge.node.memory import is_busy
 from shardforge.scheduler import metering, yielding
 from shardforge.scheduler.heap import resident_bytes, trimming_job
 from shardforge.scheduler.slices import SLICE_SECONDS, Scheduler
 from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import yield_now
+from shardforge.server.server import Server
+from shardforge.server.siblings import Siblings
 from shardforge.sql.functions.registry import load_in_steps
 
 log = logging.getLogger("shardforge.node")
+
+
+class Launch(NamedTuple):
+    """What all processes of a machine are started with."""
+
+    read_config: Callable[[], Config]
+    listening_since: float | None
+
+    def environment(
+        self, sockets: Sequence[socket.socket], siblings: Siblings | None = None, *, hands_on: bool = False
+    ) -> Environment:
+        """The environment of a server whose `sockets` listen already. `hands_on`: it gives clients to its siblings."""
+        return Environment(
+            clock=SystemClock(time_ns),
+            read_config=self.read_config,
+            siblings=siblings,
+            listen=partial(Server.listen, sockets=sockets, holds_clients=hands_on),
+            listening_since=self.listening_since,
+        )
 
 
 def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node], None] = lambda node: None) -> bool:
@@ -64,16 +88,14 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     stopped = tasks.spawn(stopping.wait(), name="signals")
     starting = asyncio.create_task(node.start(), name="start")
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)
-    if not starting.done() and node.host is None:  # it waits for its cluster, perhaps for ever
+    if not starting.done() and node.parts is None:  # it waits for its cluster, perhaps for ever
         starting.cancel()
         await asyncio.wait({starting})
         return False
     await starting
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
-    assert node.admitting is not None, "started"
-    tasks.spawn(node.admitting.warn_if_open(node.address[0], node.clock), name="warning")
-    assert node.lifecycle is not None, "started"
+    tasks.spawn(node.require_parts().admitting.warn_if_open(node.address[0], node.clock), name="warning")
     budget = node.lifecycle.budget
     metering.use(metering.Meter(budget, resident_bytes))
     node.jobs.start(trimming_job(budget.limit, partial(is_busy, budget)), tasks)

@@ -3,6 +3,7 @@
 `Node` is the entry point: it is started from a configuration, and stopped again. Start reading at `node.py`. The
 *controller* is the process that leads the meta shard. An *incarnation* is one stay of a node on the roster.
 
+    the assembly             node  parts  environment (what differs in the simulator)  memory_disk
     joining and belonging    membership/  keyring
     every node's duties      agent  reports  shard_leaders  admin  public  metrics  space
     serving clients          lifecycle (when incarnations begin and end)  incarnation (what one has)  stale_reads
@@ -16,6 +17,8 @@ Invariants: no lock, cache or plan of an incarnation outlives it. A stop needs n
 start is a recovery.
 """
 
-from shardforge.node.node import Founding, Node
+from shardforge.node.environment import Environment
+from shardforge.node.membership.identity import Founding
+from shardforge.node.node import Node
 
-__all__ = ["Founding", "Node"]
+__all__ = ["Environment", "Founding", "Node"]

@@ -23,12 +23,13 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
+from shardforge.node.lifecycle import Lifecycle
 from shardforge.node.standby import StandbyOperations
+from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
-from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.session.cluster import lock_view
@@ -57,23 +58,21 @@ class Operations:
         self,
         live: LiveConfig,
         identity: NodeIdentity,
-        host: Host,
         peering: NodeAgent,
-        controller: Callable[[], ClusterController | None],
-        now: Callable[[], float],
+        clock: Clock,
+        lifecycle: Lifecycle,
         instance: Callable[[], Instance | None],
-        backups: Callable[[], dict[str, Any] | None],
+        standby: StandbyOperations,
     ) -> None:
         self._live = live
         self._identity = identity
-        self._host = host
+        self._host = lifecycle.services.host
         self._peering = peering
         self._calls = calls = peering.calls
-        self._controller = controller
-        self._now = now
+        self._lifecycle = lifecycle
+        self._clock = clock
         self._instance = instance
-        self.standby = StandbyOperations(live, calls, instance)
-        self._backups = backups
+        self.standby = standby
         calls.answer(STATUS, self._on_status)
         calls.serve(LOCKS, self._on_locks)
         calls.serve(LEAVE, self._on_leave)
@@ -95,7 +94,7 @@ class Operations:
                 return self._own_status(None)
             status: dict[str, Any] = json.loads(answer)
             return status
-        controller = self._controller()
+        controller = self._lifecycle.controller
         return self._own_status(controller_node, None if controller is None else await controller.tick_now())
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
@@ -145,7 +144,7 @@ class Operations:
         Unless it is the controller, it knows only whether they have leaders and voters.
         """
         controller_node = self._peering.controller_node()
-        if self._controller() is not None or controller_node is None:
+        if self._lifecycle.controller is not None or controller_node is None:
             return counts(self._own_status(controller_node))
         book = self._peering.book
         wanted = copies_wanted(self._live.now.replication.factor, machine_count(book.members), book.machines_ever)
@@ -189,7 +188,7 @@ class Operations:
         return controller.moves.scatter(None)
 
     def _require(self) -> ClusterController:
-        controller = self._controller()
+        controller = self._lifecycle.controller
         if controller is None:
             raise ConsensusError(f"node {self._host.node} does not serve at present", hint="Try again in a moment.")
         return controller
@@ -198,7 +197,7 @@ class Operations:
 
     def _own_status(self, controller_node: NodeId | None, problems: Problems | None = None) -> dict[str, Any]:
         """`problems` of replicas, as they were found just now."""
-        controller = self._controller()
+        controller = self._lifecycle.controller
         host = self._host
         members = self._peering.book.members if controller is None else present(controller.members)
         if controller is not None:
@@ -223,7 +222,7 @@ class Operations:
             self._peering.book.machines_ever,
             self._peering.gate.version,
             watch.links.faults(),
-            backups=self._backups(),
+            backups=self._lifecycle.backup_status(),
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:
@@ -261,7 +260,7 @@ class Operations:
         if controller is None:
             return NodeStatus(member, False, controller_node == member.id, 0, leaders, 0.0, 0.0)
         heard = controller.heard_at.get(member.id)
-        silent = self._now() - (heard or controller.began)
+        silent = self._clock.monotonic_ns() / 1e9 - (heard or controller.began)
         report = controller.reports.get(member.id)
         return NodeStatus(
             member,

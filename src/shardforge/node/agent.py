@@ -18,6 +18,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.link_watch import LinkWatch
+from shardforge.node.memory_disk import MemoryDisk
 from shardforge.node.reports import (
     AddressBook,
     Drop,
@@ -51,23 +52,21 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class NodeAgent:
-    """One node among others. `directory` None: in memory."""
+    """One node among others."""
 
     release = __version__
 
     def __init__(
         self,
         services: ShardServices,
-        directory: DataDirectory | None,
+        directory: DataDirectory | MemoryDisk,
         network: Network,
         blocking: Blocking,
         clock: Clock,
         address: Callable[[], str],
         live: LiveConfig,
-        version: VersionState,
     ) -> None:
-        """`version` is what the node's disk has."""
-        self.version = version
+        self.version = version = directory.version
         """It changes only when the change is durable."""
         self.gate = services.host.gate
         self.gate.version = version.version
@@ -91,11 +90,9 @@ class NodeAgent:
         """Told when a controller has sent a newer book. A node without a vote learns so who leads."""
         self._asked_at = 0.0
         self._made_at = clock.monotonic_ns() / 1e9
-        if directory is not None:
-            known = directory.identity
-            nodes = [(NodeId(node), address) for node, address in zip(known.members, known.addresses, strict=False)]
-            observers = [NodeId(node) for node in known.observers]
-            self.learn(AddressBook(0, NodeId(0), nodes, observers))
+        known = directory.identity
+        nodes = [(NodeId(node), address) for node, address in zip(known.members, known.addresses, strict=False)]
+        self.learn(AddressBook(0, NodeId(0), nodes, [NodeId(node) for node in known.observers]))
         self.calls = Calls(host.node, host.detours, self.controller_node)
         """How this node asks others, and itself."""
         self.link_watch = LinkWatch(services, lambda: self.book)
@@ -142,8 +139,6 @@ class NodeAgent:
         """Write the address book down, where a start finds it."""
         await self.keep_version()
         directory = self._directory
-        if directory is None:
-            return
         known = directory.identity
         nodes = sorted(self.book.nodes)
         identity = ClusterIdentity(
@@ -153,7 +148,9 @@ class NodeAgent:
             tuple(a for _, a in nodes),
             tuple(sorted(self.book.observers)),
         )
-        if identity != known:
+        if isinstance(directory, MemoryDisk):
+            directory.identity = identity
+        elif identity != known:
             await self._blocking.run(lambda: directory.write_identity(identity))
 
     async def keep_version(self) -> None:
@@ -163,7 +160,9 @@ class NodeAgent:
             if not book.term:  # no controller has made it
                 return
             state = self.version.after_hearing(book.cluster_version, book.proposed_version, book.age)
-            if state != self._written and directory is not None:
+            if isinstance(directory, MemoryDisk):
+                directory.version = state
+            elif state != self._written:
                 self._written = None
                 await self._blocking.run(lambda: directory.write_version(state))
                 self._written = state
@@ -215,7 +214,7 @@ class NodeAgent:
             raise no_room([self._host.node])
         directory = self._directory
         try:
-            if directory is not None:
+            if isinstance(directory, DataDirectory):
                 await self._blocking.run(lambda: add_shards(directory, missing))
             self._host.adopt(missing)
         except OSError as error:
@@ -264,15 +263,17 @@ class NodeAgent:
 
     async def _remove_files(self, shard: ShardId, damage: DamageError | None, *, ended: bool) -> None:
         directory = self._directory
-        if directory is not None:
-            if not ended:
-                # First: a founder that lost its shards to others would found the cluster again, empty, when it starts.
-                await self._blocking.run(directory.found_no_more)
-            if damage is None:
-                await self._blocking.run(lambda: directory.remove_shard(shard))
-            else:
-                kept = await self._blocking.run(lambda: directory.put_aside(shard, str(damage)))
-                log.info("the damaged files of shard %d are in %s", shard, kept)
+        if isinstance(directory, MemoryDisk):
+            directory.shards.pop(shard, None)
+            return
+        if not ended:
+            # First: a founder that lost its shards to others would found the cluster again, empty, when it starts.
+            await self._blocking.run(directory.found_no_more)
+        if damage is None:
+            await self._blocking.run(lambda: directory.remove_shard(shard))
+        else:
+            kept = await self._blocking.run(lambda: directory.put_aside(shard, str(damage)))
+            log.info("the damaged files of shard %d are in %s", shard, kept)
 
 
 def _bounds(shard: ShardDescriptor) -> tuple[bytes, bytes]:

@@ -6,19 +6,19 @@ others have given up on (locks, caches, reserved numbers, plans) can outlive it.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
 
+from shardforge.adapters import logs
 from shardforge.config import ColumnsConfig
 from shardforge.config.live import LiveConfig
 from shardforge.config.loading import first_password
 from shardforge.config.memory import apportioned, plan_copies_max, plans_max
 from shardforge.ids import NodeId
+from shardforge.node.environment import Environment
 from shardforge.node.standby import replayed_us
 from shardforge.node.unreadable import unreadable_job
-from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.server.authentication import SUPERUSER
@@ -83,12 +83,8 @@ class Incarnation:
         cls,
         services: ShardServices,
         live: LiveConfig,
-        clock: Clock,
-        blocking: Blocking,
-        upstreams: Upstreams,
+        environment: Environment,
         telemetry: Telemetry,
-        randomness: random.Random,
-        set_log_level: Callable[[str], None],
         started_us: int,
         budget: Budget,
         announce_rows: Callable[[list[tuple[bytes, int]]], Awaitable[None]],
@@ -99,7 +95,7 @@ class Incarnation:
 
         `machine`: see `Member`. `further` gives the processes whose machine this node is.
         """
-        config = apportioned(live.now)
+        config, clock, blocking = apportioned(live.now), environment.clock, services.blocking
         host, store = services.host, await join_store(services, config)
         host.damaged()  # what was met just now counts from the first statement on
         try:
@@ -120,17 +116,17 @@ class Incarnation:
             catalog=catalog,
             clock=clock,
             telemetry=telemetry,
-            random=randomness,
+            random=environment.random,
             plans=PlanCache(plans_max(config), plan_copies_max(config)),
             features=FEATURES,
-            set_log_level=set_log_level,
+            set_log_level=logs.set_level,
             started_us=started_us,
             process_ids=ProcessIds(host.node, store.membership.incarnation),
             spill=spill,
             budget=budget,
             workers=workers,
             announce_rows=announce_rows,
-            upstreams=upstreams,
+            upstreams=environment.upstreams,
             logs=Logs(host, blocking),
         )
         instance.replayed_us = partial(replayed_us, instance)

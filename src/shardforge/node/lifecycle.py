@@ -10,38 +10,35 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from shardforge.adapters import logs
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.schedule.job import OpenArchive, ScheduledBackups, open_stored
+from shardforge.backup.schedule.job import ScheduledBackups
 from shardforge.backup.standby.follower import Follower
-from shardforge.backup.standby.source import OpenFollowed, open_source
 from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
-from shardforge.config.live import LiveConfig
+from shardforge.cluster.rebalance import Balance
 from shardforge.errors import TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.splits import ANNOUNCE
 from shardforge.node.controller.supervisor import Founders, Supervisor
+from shardforge.node.environment import Environment
 from shardforge.node.incarnation import Incarnation
 from shardforge.node.keyring import Keyring
 from shardforge.node.leadership import hand_over
 from shardforge.node.memory import budget_of
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
-from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.cleanup import outlast
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
+from shardforge.server.sessions import Sessions
 from shardforge.shard.services import ShardServices
-from shardforge.sql.session.instance import Instance
-from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
 BACKOFF: Final = (1.0, 1.0)
@@ -55,50 +52,23 @@ CUT_OFF_TICKS: Final = 14
 log = logging.getLogger("shardforge.node")
 
 
-class Sessions(Protocol):
-    """The sessions of this node's clients."""
-
-    def serve(self, instance: Instance) -> None:
-        """Let the sessions of an incarnation begin."""
-        ...
-
-    def refuse_by(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
-        """Refuse new clients at once whenever `refusal` gives a reason, and be unready while `sickness` does."""
-        ...
-
-    async def end_incarnation(self, reason: TransactionError) -> None:
-        """End all of them, and let none begin."""
-        ...
-
-    async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
-        """End the sessions of another instance, which serve stale reads."""
-        ...
-
-
 class Lifecycle:
     """Runs one node's incarnations, one after the other."""
 
     def __init__(
         self,
-        live: LiveConfig,
         services: ShardServices,
         peering: NodeAgent,
         sessions: Sessions,
-        clock: Clock,
-        blocking: Blocking,
-        upstreams: Upstreams,
-        telemetry: Telemetry,
-        randomness: random.Random,
-        settings: Settings,
+        environment: Environment,
         founders: Founders,
         keyring: Keyring,
-        started_us: int,
         cluster_id: str,
-        machine: NodeId | None = None,
-        open_archive: OpenArchive = open_stored,
-        open_followed: OpenFollowed = open_source,
+        machine: NodeId | None,
     ) -> None:
-        """It starts and stops the `services`. `settings` bound what its controllers move."""
+        """It starts and stops the `services`."""
+        live, telemetry, blocking = sessions.live, sessions.telemetry, services.blocking
+        clock, randomness, started_us = environment.clock, environment.random, environment.clock.wall_us()
         self.services = services
         self.incarnation: Incarnation | None = None
         """The present incarnation; None while this node joins."""
@@ -120,12 +90,8 @@ class Lifecycle:
             Incarnation.begin,
             services,
             live,
-            clock,
-            blocking,
-            upstreams,
+            environment,
             telemetry,
-            randomness,
-            logs.set_level,
             started_us,
             self.budget,
             partial(peering.calls.to_controller, ANNOUNCE),
@@ -133,18 +99,17 @@ class Lifecycle:
             lambda: [node for node, first in peering.book.machines.items() if first == services.host.node],
         )
         self._live = live
-        self._open_archive = open_archive
+        self._environment = environment
         self._backups: ScheduledBackups | None = None
         self._cluster_id = cluster_id
-        self._open_followed = open_followed
         self._host = services.host
         self._peering = peering
         self._links = peering.link_watch
         self._sessions = sessions
         sessions.refuse_by(self._refusal, self._links.health.sickness)
         self._clock = clock
-        self._blocking = blocking
-        self._settings = settings
+        balance, rest_seconds = Balance(live.now.sharding.rebalance_threshold), live.now.sharding.rest_sec
+        self._settings = environment.placement or Settings(balance, rest_seconds=rest_seconds)
         self._founders = founders
         self._keyring = keyring
         peering.calls.serve(ANNOUNCE, self._on_announce)
@@ -212,9 +177,9 @@ class Lifecycle:
             backups = LocalCluster(incarnation.instance)
             backups.serve()
             incarnation.store.start(backups.job())
-            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
+            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._environment.open_archive)
             incarnation.store.start(self._backups.job())
-            incarnation.store.start(Follower(incarnation.instance, self._open_followed).job())
+            incarnation.store.start(Follower(incarnation.instance, self._environment.open_followed).job())
             self._sessions.serve(incarnation.instance)
             self._attempted(None)
 

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from concurrent.futures import TimeoutError as TookTooLong
-from typing import Protocol
 
 from shardforge.cluster.links import Link
 from shardforge.cluster.sickness import Cause
@@ -17,6 +16,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.admin import Operations
 from shardforge.node.agent import NodeAgent
 from shardforge.raft.state import Role
+from shardforge.server.peer.endpoint import Endpoint
 from shardforge.shard.host.host import Host
 from shardforge.shard.oracle.clocks import is_far
 from shardforge.shard.replica.replica import Replica
@@ -28,27 +28,6 @@ MetricValues = Mapping[str, int | float | Labelled | Mapping[ShardId, int]]
 PATIENCE_SECONDS = 2.0
 
 log = logging.getLogger("shardforge.node")
-
-
-class Traffic(Protocol):
-    """The counters of the connections to other nodes."""
-
-    frames_received: int
-
-    @property
-    def frames_sent(self) -> int:
-        """Frames handed to connections."""
-        ...
-
-    @property
-    def frames_dropped(self) -> int:
-        """Frames that were never sent."""
-        ...
-
-    @property
-    def reconnects(self) -> int:
-        """Connections that were made again."""
-        ...
 
 
 def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) -> Callable[[], MetricValues]:
@@ -97,20 +76,11 @@ class Elections:
 class NodeMetrics:
     """Collects one node's metrics."""
 
-    def __init__(
-        self,
-        host: Host,
-        peering: NodeAgent,
-        traffic: Traffic,
-        operations: Operations,
-        store: Callable[[], MetricValues],
-    ) -> None:
-        """`store` gives what there is besides while this node serves."""
+    def __init__(self, host: Host, peering: NodeAgent, network: Endpoint, operations: Operations) -> None:
         self._host = host
         self._peering = peering
-        self._traffic = traffic
+        self._network = network
         self._operations = operations
-        self._store = store
         self._elections = Elections(host)
 
     def read(self) -> MetricValues:
@@ -123,7 +93,6 @@ class NodeMetrics:
             **self._vitals(),
             **self._cluster(),
             **self._operations.standby.metrics(),
-            **self._store(),
         }
 
     def _groups(self) -> MetricValues:
@@ -174,6 +143,7 @@ class NodeMetrics:
         }
 
     def _peers(self) -> MetricValues:
+        traffic = self._network.traffic()
         here, watch = self._host.node, self._peering.link_watch
         faults = watch.links.faults()
         cuts: dict[tuple[str, ...], float] = {
@@ -182,10 +152,10 @@ class NodeMetrics:
         return {
             "link_cut": Labelled(("source", "target"), cuts),
             "excluded": int(watch.excluded),
-            "peer_frames_sent_total": self._traffic.frames_sent,
-            "peer_frames_received_total": self._traffic.frames_received,
-            "peer_frames_dropped_total": self._traffic.frames_dropped,
-            "peer_reconnects_total": self._traffic.reconnects,
+            "peer_frames_sent_total": traffic.frames_sent,
+            "peer_frames_received_total": self._network.frames_received,
+            "peer_frames_dropped_total": traffic.frames_dropped,
+            "peer_reconnects_total": traffic.reconnects,
         }
 
     def _vitals(self) -> MetricValues:

@@ -57,8 +57,10 @@ class Monitoring:
             await site.listen(host, 0)
 
     def _why_not_caught_up(self) -> str:
-        safety, store = self._node.safety, self._node.store
-        return UNKNOWN if safety is None or store is None else safety.why_not_caught_up(store.membership.incarnation)
+        parts, store = self._node.parts, self._node.store
+        return (
+            UNKNOWN if parts is None or store is None else parts.safety.why_not_caught_up(store.membership.incarnation)
+        )
 
     def start(self) -> None:
         """The node has its id."""

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
-from shardforge.node.admin import Operations
 from shardforge.node.membership.join import JoinRequest
 from shardforge.server.grpc.gateway import Cluster, Joined
 
@@ -17,22 +15,15 @@ if TYPE_CHECKING:
 def cluster_of(node: Node) -> Cluster:
     """The node's answers, which other nodes and the command line get too."""
 
-    def operations() -> Operations:
-        if node.operations is None:
-            raise ConsensusError("this node is being started", hint="Try again in a moment.")
-        return node.operations
-
     async def status() -> dict[str, Any]:
-        return await operations().status()
+        return await node.operations.status()
 
     async def leave(member: NodeId) -> None:
-        await operations().leave(member)
+        await node.operations.leave(member)
 
     async def join(token: str, address: str, version: str, wanted: int) -> Joined:
-        operations()
-        assert node.admitting is not None, "made before the operations"
         request = JoinRequest(token, address, version, NodeId(wanted), takes_key=True, proven=True)  # by a superuser
-        made = await node.admitting.admit(request)
+        made = await node.require_parts().admitting.admit(request)
         return Joined(made.node, made.cluster_id, made.cluster_name, made.book.nodes)
 
     def metrics() -> str:
@@ -41,8 +32,7 @@ def cluster_of(node: Node) -> Cluster:
         return metrics_text(node.telemetry, node.metrics)
 
     async def operate(method: str, body: bytes) -> bytes:
-        operations()
-        assert node.network is not None, "made before the operations"
+        node.require_parts()
         return await node.network.operate(method, body)
 
     return Cluster(status, leave, join, metrics, operate)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from shardforge.backup.standby.record import CALLED_OFF, PROMOTED_KEY, RECORD_KEY, Record, read_record, record_in
 from shardforge.backup.standby.roles import Roles
-from shardforge.backup.standby.source import open_source
+from shardforge.backup.standby.source import OpenFollowed
 from shardforge.config.live import ClusterRole, LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import NOTHING, Calls, Method
@@ -34,7 +34,10 @@ _HALF_FOLLOWING: Final = "it follows no place: run `shardforge standby follow` a
 class StandbyOperations:
     """Changes the cluster's role when an operator asks, and tells of it."""
 
-    def __init__(self, live: LiveConfig, calls: Calls, instance: Callable[[], Instance | None]) -> None:
+    def __init__(
+        self, live: LiveConfig, calls: Calls, instance: Callable[[], Instance | None], open_followed: OpenFollowed
+    ) -> None:
+        self._open_followed = open_followed
         self._live = live
         self._instance = instance
         self._record: Record | None = None
@@ -58,7 +61,7 @@ class StandbyOperations:
 
         async def work(instance: Instance) -> None:
             try:
-                results.append(await change(Roles(instance, open_source)))
+                results.append(await change(Roles(instance, self._open_followed)))
             except DatabaseError as error:
                 failures.append(error)
 

@@ -10,6 +10,7 @@ from shardforge.config import Config, split_address
 from shardforge.ids import NodeId, node_of_session
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.listener import Callers, Listener, cannot_listen
+from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.pgwire.connection import STARTUP_SECONDS_MAX, Connection
 from shardforge.server.sessions import Sessions, shutdown_error
@@ -23,16 +24,19 @@ LAST_WORD_SECONDS = 1.0
 
 
 class Server:
-    """The listening side of one node. `gateway` None: without gRPC."""
+    """The listening side of one node."""
 
-    def __init__(self, config: Config, sessions: Sessions, peers: PeerNetwork, gateway: Gateway | None = None) -> None:
+    def __init__(self, config: Config, sessions: Sessions, peers: Endpoint, gateway: Gateway) -> None:
         self.sessions = sessions
-        self.connections: set[Connection] = set()
+        self.connections: dict[Connection, None] = {}
+        """In the order of their arrival, which is the same in each run of a simulation."""
         self._config = config
         self._peers = peers
         self.gateway = gateway
         self._tls: ServerTls | None = None
-        self._callers = Callers(self._connection, peers.accept, None if gateway is None else gateway.accept)
+        self._callers = Callers(
+            self.connection, peers.accept if isinstance(peers, PeerNetwork) else None, gateway.accept
+        )
         self.listener: Listener | None = None
         peers.serve(CANCEL, self._on_cancel)
         sessions.cancel_elsewhere = self._cancel_elsewhere
@@ -58,7 +62,8 @@ class Server:
         """How many clients are connected, or about to be."""
         return len(self.connections) + (0 if self.listener is None else len(self.listener.arriving))
 
-    def _connection(self, tls: bool) -> Connection:
+    def connection(self, tls: bool) -> Connection:
+        """The protocol for a new client of PostgreSQL. `tls`: its TLS is up already."""
         return Connection(self.sessions, self.connections, offered_tls=self._tls, tls=tls)
 
     def _on_cancel(self, _node: NodeId, body: bytes) -> bytes:
@@ -89,17 +94,16 @@ class Server:
         clients = list(self.connections)
         for client in clients:
             client.shut_down()
-        grpc = None if self.gateway is None else asyncio.ensure_future(self.gateway.stop(seconds))
+        grpc = asyncio.ensure_future(self.gateway.stop(seconds))
         waiting = [asyncio.ensure_future(client.wait_closed()) for client in clients]
         if waiting:
             _, pending = await asyncio.wait(waiting, timeout=seconds)
             for connection in list(self.connections):
                 connection.terminate(shutdown_error())
             if pending:
-                _, pending = await asyncio.wait(pending, timeout=LAST_WORD_SECONDS)
+                await asyncio.wait(pending, timeout=LAST_WORD_SECONDS)
             for connection in list(self.connections):
                 connection.abort()
-            for task in pending:
+            for task in waiting:
                 task.cancel()
-        if grpc is not None:
-            await grpc
+        await grpc

@@ -11,7 +11,7 @@ import asyncio
 import hmac
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
@@ -120,6 +120,8 @@ class Sessions:
         """Says why clients are better off at another node, although this one serves them."""
         self.cancel_elsewhere: Callable[[int, bytes], None] = lambda process_id, secret: None
         """Passes a cancel request on to the node that has the session."""
+        self.end_direct_work: Callable[[Instance], list[asyncio.Future[Any]]] = lambda instance: []
+        """Cancels the tasks that use an instance without a client, as the simulator's do, and returns them."""
         self.clock = clock
         self.clients: dict[Session, Client] = {}
         self.serving_seconds = SERVING_SECONDS
@@ -313,7 +315,7 @@ class Sessions:
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
         """End every session of an instance, telling its client why."""
         clients = self._clients_of(instance)
-        closing = [client.closed for client in clients]
+        closing = self.end_direct_work(instance) + [client.closed for client in clients]
         for client in clients:
             client.terminate(reason)
         if closing:

@@ -37,9 +37,11 @@ class SimMachine:
         """How often its mirrors' engines were read."""
         self._pages = [memoryview(bytearray(PAGE_BYTES)) for _ in range(processes)]
 
-    def mirroring(self, node: NodeId, place: int, name: int) -> Mirroring:
+    def mirroring(self, place: int, name: int, host: Host) -> Mirroring:
         """Let a process that starts take its page over. It opens a mirror at its second read of a shard."""
-        return Mirroring(Machine(node, MachineMemory(self._pages, place), name), self._open, MIRRORS_BYTES, misses=1)
+        self.hosts[host.node] = host
+        machine = Machine(host.node, MachineMemory(self._pages, place), name)
+        return Mirroring(machine, self._open, MIRRORS_BYTES, misses=1)
 
     @contextmanager
     def crashing(self, place: int) -> Iterator[None]:

@@ -9,10 +9,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from shardforge.cluster.claims import Claims
+from shardforge.cluster.key import ClusterKey
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.ports import CALL_SECONDS, CallHandler, refused
+from shardforge.ports import CALL_SECONDS, refused
+from shardforge.server.peer.endpoint import Endpoint, Traffic
+from shardforge.server.peer.incoming import unknown
+from shardforge.server.peer.opening import Standing
 from shardforge.shard.calls import messages
 from shardforge.shard.transport import wire
 from shardforge.sim.world import World
@@ -77,24 +80,19 @@ class _Call(NamedTuple):
         return Parcel(self.asker.node, self.to, self.method, self.body, is_answer, deliver, self.time_out)
 
 
-class SimNetwork:
-    """The network as one running node sees it."""
+class SimNetwork(Endpoint):
+    """The network as one process sees it. It has no handshake: members have the key, and others are trusted."""
 
-    cluster_id = "simulated"
-
-    def __init__(self, world: World, node: NodeId, address: str, run: str) -> None:
-        self.claims = Claims(run)
+    def __init__(self, world: World, address: str, run: str = "", on_key: Callable[[], None] = lambda: None) -> None:
+        super().__init__(NodeId(0), "", run)
         self.claims.on_higher = self._lost
         self._address = address
         self._world = world
-        self.node = node
+        self._on_key = on_key
         self._known: dict[NodeId, str] = {}
-        self._take: Callable[[NodeId, bytes], None] = lambda _sender, _frame: None
-        self._lose: Callable[[NodeId], None] = lambda _node: None
-        self._break: Callable[[NodeId], None] = lambda _node: None
+        self._sent = 0
         self._asked: dict[tuple[NodeId, int], bytes] = {}
         """The calls that have come in frames, for the parcels of their answers."""
-        self._handlers: dict[str, CallHandler] = {}
         self._answering: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
         """Answers to others that have yet to come, in the order of their calls."""
         self._calls = 0
@@ -103,9 +101,23 @@ class SimNetwork:
         """The deliveries that arrived while the node was paused."""
         world.networks[address] = self
 
-    def close(self) -> None:
+    def use_key(self, key: ClusterKey) -> None:
+        """The node has stored a key."""
+        super().use_key(key)
+        self._on_key()
+
+    def traffic(self) -> Traffic:
+        """The frames that were sent."""
+        return Traffic(self._sent)
+
+    async def close(self) -> None:
+        """The node stops."""
+        self.unplug()
+
+    def unplug(self) -> None:
         """The node is gone: nothing reaches it, and it says nothing more. Who waits for its answers loses them."""
         if not self._closed:
+            self._closed = True
             del self._world.networks[self._address]
             for other in self._world.networks.values():
                 if self._speaks_with(other):
@@ -118,12 +130,14 @@ class SimNetwork:
             self._miss(call, self.node, call.asker.node)
 
     @property
-    def _closed(self) -> bool:
-        return self._world.networks.get(self._address) is not self
+    def nodes(self) -> list[NodeId]:
+        """The other nodes whose addresses are known."""
+        return list(self._known)
 
-    def set_address(self, node: NodeId, address: str) -> None:
+    def set_address(self, node: NodeId, address: str, *, unless_connected: bool = False) -> None:
         """Speak to a node from now on."""
-        self._known[node] = address
+        if not (unless_connected and self.is_clear(node)):
+            self._known[node] = address
 
     def forget(self, node: NodeId) -> None:
         """Speak to it no more."""
@@ -137,7 +151,7 @@ class SimNetwork:
     def _speaks_with(self, other: SimNetwork) -> bool:
         """Whether the handshake of two members would succeed. Each learns the other's claim by it."""
         mine, theirs = self.claims, other.claims
-        if not (mine.holds and theirs.holds) or self._is_apart(other):
+        if not (mine.holds and theirs.holds and self.node and other.node) or self._is_apart(other):
             return False
         return theirs.admit(self.node, mine.own) and mine.admit(other.node, theirs.own)
 
@@ -149,23 +163,11 @@ class SimNetwork:
         """The answers that have come from a node."""
         return self._answers[node]
 
-    def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Set the handler for frames."""
-        self._take = handler
-
     def is_clear(self, node: NodeId) -> bool:
         """Whether each side can have a connection to the other. A cut is silent, so it does not show here."""
         other, ways = self._process_of(node), ((self.node, node), (node, self.node))
         known = other is not None and other._process_of(self.node) is self and self._speaks_with(other)
         return known and self._world.blocked.isdisjoint(ways)
-
-    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler for a connection that has ended."""
-        self._break = handler
-
-    def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler for a broken connection from a node."""
-        self._lose = handler
 
     def _lost(self, node: NodeId) -> None:
         if not self._closed and (node, self.node) not in self._world.cut | self._world.blocked:
@@ -175,10 +177,6 @@ class SimNetwork:
     def _broken(self, node: NodeId) -> None:
         self._when_awake(partial(self._break, node))
 
-    def serve(self, method: str, handler: CallHandler) -> None:
-        """Set the handler for calls of a method."""
-        self._handlers[method] = handler
-
     # ---- frames ----------------------------------------------------------------------------------
 
     def send(self, node: NodeId, frame: bytes) -> None:
@@ -186,6 +184,7 @@ class SimNetwork:
         world, loop = self._world, asyncio.get_running_loop()
         if self._closed or node not in self._known:
             return
+        self._sent += 1
         whole = wire.decode_frame(frame)
         rest = wire.Frame(
             whole.number,
@@ -267,7 +266,7 @@ class SimNetwork:
         data = wire.encode(frame)
         self._world.deliveries += 1
         self._world.note(b"%d>%d %s" % (sender, self.node, data))
-        self._take(sender, data)
+        self.take_frame(sender, data)
 
     def _reaches(self, to: SimNetwork, *, by_address: bool = False) -> bool:
         """Whether something that we sent comes through to another process."""
@@ -304,17 +303,13 @@ class SimNetwork:
         call = _Call(self, node, method, body, asyncio.get_running_loop().create_future())
         return self._call(call, self._process_of(node), seconds)
 
-    async def ask(self, address: str, method: str, body: bytes, timeout: float) -> bytes:
+    async def ask(self, address: str, method: str, body: bytes, timeout: float, *, proves: bool = True) -> bytes:
         """Call whichever process is at an address. Raises DatabaseError."""
         to = self._world.networks.get(address)
         if self._closed or to is None:
             raise NetworkError(f"{address} cannot be reached", "08006")
         call = _Call(self, to.node, method, body, asyncio.get_running_loop().create_future(), by_address=True)
         return await self._call(call, to, timeout)
-
-    def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """Set the handler for such calls."""
-        self.serve(method, lambda _sender, body: handler(body))
 
     def _call(self, call: _Call, to: SimNetwork | None, seconds: float) -> asyncio.Future[bytes]:
         loop, world, late_seconds = asyncio.get_running_loop(), self._world, self._lateness()
@@ -337,13 +332,18 @@ class SimNetwork:
         silent = apart or (sender, to) in world.cut or (call.asker.node, call.to) in world.blocked
         asyncio.get_running_loop().call_later(self._noticed_after(silent=silent), call.time_out)
 
+    def _handle(self, call: _Call) -> bytes | Awaitable[bytes]:
+        method = call.method.encode()
+        if call.by_address:
+            standing = Standing.PROVEN if call.asker.cluster_id else Standing.TRUSTED
+            return self._handlers.of_stranger(method)(standing, call.body)
+        if method not in self._handlers.of_members:
+            raise unknown(method)
+        return self._handlers.of_members[method](call.asker.node, call.body)
+
     def _answer(self, call: _Call) -> None:
-        handler = self._handlers.get(call.method)
-        if handler is None:
-            self._tell(call, NetworkError(f'node {self.node} does not answer "{call.method}"', "08P01"))
-            return
         try:
-            answer = handler(call.asker.node, call.body)
+            answer = self._handle(call)
         except Exception as error:  # noqa: BLE001  # whatever it is, the caller is told
             self._tell(call, error)
             return

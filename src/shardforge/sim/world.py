@@ -53,6 +53,7 @@ class World:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
+        self.cluster_id = f"simulated-{seed}"
         self.time = TrueTime()
         self.weather = Weather()
         self.places: dict[str, Callable[[], Awaitable[Archive]]] = {}
@@ -190,7 +191,7 @@ class SimClock:
 
 
 class SimBlocking:
-    """`ports.Blocking` of one node: a call takes the disk's time, and happens somewhere within it."""
+    """`ports.Threads` of one node: a call takes the disk's time, and happens somewhere within it."""
 
     def __init__(self, world: World, node: NodeId) -> None:
         self._world = world
@@ -219,3 +220,6 @@ class SimBlocking:
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
         """The same of syncs. Simulated logs are in memory and ask for none."""
         sync_each(self, sync_data, descriptors, done)
+
+    def close(self) -> None:
+        """There are no threads to end."""

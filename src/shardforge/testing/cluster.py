@@ -14,9 +14,10 @@ import asyncio
 import secrets
 import threading
 import uuid
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -25,10 +26,8 @@ import uvloop
 from shardforge import unpatched
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
-from shardforge.ids import ShardId
-from shardforge.node import Founding, Node
-from shardforge.shard.disk.files import MemoryFiles, ShardFiles, Shelf
-from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.node import Environment, Founding, Node
+from shardforge.node.memory_disk import MemoryDisk
 from shardforge.testing.partitions import Cuts, CuttableNetwork
 
 T = TypeVar("T")
@@ -43,11 +42,10 @@ class Cluster:
     def __init__(self, nodes: int, config: Config) -> None:
         self._config = config
         self._cuts = Cuts()
-        self._files: dict[tuple[int, ShardId], MemoryFiles] = {}
-        self._forked: dict[int, Shelf] = {number: {} for number in range(1, nodes + 1)}
-        self._cluster_id = str(uuid.uuid4())
-        self._key = ClusterKey(secrets.token_hex(32), required=True)
         self._ports = dict(zip(range(1, nodes + 1), _free_ports(nodes), strict=True))
+        self._disks = {number: MemoryDisk() for number in self._ports}
+        addresses = {number: self.node_address(number) for number in self._ports}
+        self._founding = Founding(str(uuid.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
         self._running: dict[int, Node] = {}
         self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
@@ -111,38 +109,15 @@ class Cluster:
     restart = start
 
     async def _start(self, number: int) -> None:
-        port = self._ports[number]
         config = replace(
             self._config,
-            cluster=replace(self._config.cluster, node_id=number, bind_address=f"127.0.0.1:{port}"),
+            cluster=replace(self._config.cluster, node_id=number, bind_address=self.node_address(number)),
             storage=replace(self._config.storage, engine="memory"),
         )
-        nodes = {n: f"127.0.0.1:{p}" for n, p in self._ports.items()}
-        founding = Founding(
-            self._cluster_id,
-            nodes,
-            self._files_of(number),
-            None,
-            self._network_maker(),
-            self._forked[number],
-            self._key,
-        )
-        node = Node(config, founding=founding)
+        environment = Environment(open_network=partial(CuttableNetwork, self._cuts), disk=self._disks[number])
+        node = Node(config, environment, founding=self._founding)
         await node.start()
         self._running[number] = node
-
-    def _files_of(self, number: int) -> Callable[[ShardDescriptor], ShardFiles]:
-        shelf = self._forked[number]
-
-        def files_of(shard: ShardDescriptor) -> ShardFiles:
-            if shard.id in shelf:
-                return shelf[shard.id][1]
-            return self._files.setdefault((number, shard.id), MemoryFiles(shelf=shelf))
-
-        return files_of
-
-    def _network_maker(self) -> Callable[..., CuttableNetwork]:
-        return lambda *arguments: CuttableNetwork(self._cuts, *arguments)
 
     def stop(self, node: int) -> None:
         """Stop a node as SIGTERM does: it hands its leaderships over."""
@@ -151,11 +126,7 @@ class Cluster:
     def kill(self, node: int) -> None:
         """Stop a node as kill -9 does: what it had not made durable is lost."""
         self._do(self._running.pop(node).kill())
-        for (owner, shard), files in list(self._files.items()):
-            if owner == node:
-                self._files[owner, shard] = _crashed(files, self._forked[node])
-        for shard, (made, files) in list(self._forked[node].items()):
-            self._forked[node][shard] = (made, _crashed(files, self._forked[node]))
+        self._disks[node] = self._disks[node].after_crash()
 
     def partition(self, *sides: set[int]) -> None:
         """Let no node talk to one of another side; those not named are one more. Clients reach all of them."""
@@ -192,11 +163,7 @@ def cluster(nodes: int = 3, config: Config | None = None) -> Iterator[Cluster]:
 
 def _holds_lease(node: Node) -> bool:
     """Whether no other node can be the controller: one that was cut off takes a moment longer to find that out."""
-    return node.services is not None and bool(node.services.authority.leased_term())
-
-
-def _crashed(files: MemoryFiles, shelf: Shelf) -> MemoryFiles:
-    return MemoryFiles(files.engine.crash(), files.log.crash(), shelf)
+    return bool(node.services.authority.leased_term())
 
 
 async def _all(made: Cluster, nodes: int) -> None:

@@ -6,6 +6,7 @@ import logging
 import random
 import shutil
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -22,7 +23,7 @@ from shardforge.shard.replica.context import ReplicaOptions
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.sharing.machine import Machine
 from shardforge.shard.sharing.mirrors import Mirroring
-from shardforge.shard.state.descriptor import initial_shards
+from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage.engine import Compression
 from shardforge.storage.engines import Engines, RocksEngines
 from shardforge.storage.layout import DataDirectory
@@ -70,6 +71,11 @@ def rocksdb_engines(config: Config, memory: SharedMemory | None = None) -> Rocks
     return RocksEngines(memory or engine_memory(config), compression)
 
 
+def files_in_memory(shelf: Shelf, shard: ShardDescriptor) -> MemoryFiles:
+    """The files of a shard on a shelf, which gets empty ones if it has none."""
+    return shelf.setdefault(shard.id, (shard, MemoryFiles(shelf=shelf)))[1]
+
+
 def mirroring_on_disk(directory: DataDirectory, config: Config, memory: SharedMemory, machine: Machine) -> Mirroring:
     """Opens the shards of the machine's other processes, with the block cache of this one."""
     scratch = directory.path / MIRRORS
@@ -92,14 +98,14 @@ def open_host(
     randomness: random.Random,
     node: NodeId,
     voters: Sequence[NodeId],
-    in_memory: FilesOf | None = None,
-    forked: Shelf | None = None,
+    in_memory: Shelf | None = None,
+    options: ReplicaOptions | None = None,
     on_failure: Callable[[Replica, Exception], None] = report_failure,
     memory: SharedMemory | None = None,
     jobs: Runner | None = None,
     engines: Engines | None = None,
 ) -> Host:
-    """The replicas of a node's directory, or of memory, where `in_memory` may keep them, and `forked` those of splits.
+    """The replicas of a node's directory, or of memory, where `in_memory` may keep them.
 
     Those of a new cluster are made now, with these first voters; a node that joins one (no `voters`) is given its own.
 
@@ -108,16 +114,15 @@ def open_host(
     count = config.sharding.initial_shard_count
     lost: Lost = {}
     if directory is None:
-        shards = initial_shards(count, voters) if voters else []
-        shelf: Shelf = {} if forked is None else forked
-        files_of: FilesOf = in_memory or (lambda _: MemoryFiles(shelf=shelf))
-        shards += [made for made, _ in shelf.values()]
+        shelf: Shelf = {} if in_memory is None else in_memory
+        shards = initial_shards(count, voters) if voters else [made for made, _ in shelf.values()]
+        files_of: FilesOf = partial(files_in_memory, shelf)
     else:
         engines = engines or rocksdb_engines(config, memory)
         make_metadata_anew(directory, engines, node)
         shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
         files_of = _in_folders(directory, engines)
-    options = replica_options(config)
+    options = options or replica_options(config)
     host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure, jobs)
     host.lost.update(lost)
     if directory is not None:

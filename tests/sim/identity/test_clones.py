@@ -54,7 +54,7 @@ def test_a_copy_beside_its_original_stops_for_good_and_disturbs_nobody(number: i
 def test_a_copy_stops_if_only_a_witness_reaches_the_original() -> None:
     async def scene(cluster: Cluster) -> None:
         twin = cluster[3].copy_to("copy")
-        cluster.world.apart = {frozenset(("node3", "copy")), frozenset(("node3", "node1"))}
+        cluster.world.apart = {frozenset(("node3:5432", "copy:5432")), frozenset(("node3:5432", "node1:5432"))}
         twin.start()
         await until(lambda: not twin.running)
         assert not cluster[3].record.superseded
@@ -72,7 +72,9 @@ def test_a_stale_copy_takes_over_and_the_original_stops_when_it_is_back(number: 
         await asyncio.sleep(0.1)
         if absence == "down":
             await node.crash()
-        cluster.world.apart = {frozenset((node.address, other)) for other in ("node1", "node2", "node3", "copy")}
+        cluster.world.apart = {
+            frozenset((node.address, other)) for other in ("node1:5432", "node2:5432", "node3:5432", "copy:5432")
+        }
         twin.start()
         assert await count_at(twin) == 8
         await until(
@@ -115,7 +117,9 @@ def test_a_stale_copy_helps_no_voter_to_win_that_lacks_a_commit() -> None:
 async def a_partition_between_the_two(cluster: Cluster) -> None:
     """Each of the two would have a majority, with one of the other nodes."""
     twin = cluster[3].copy_to("copy")
-    cluster.world.apart = {frozenset((one, other)) for one in ("node1", "node3") for other in ("node2", "copy")}
+    cluster.world.apart = {
+        frozenset((one, other)) for one in ("node1:5432", "node3:5432") for other in ("node2:5432", "copy:5432")
+    }
     twin.start()
     await asyncio.sleep(5 * SILENCE_SECONDS)
     assert not holds(twin), "both are node 3"
@@ -134,7 +138,7 @@ def test_the_only_voter_asks_before_it_serves_and_its_old_copy_is_refused() -> N
         await until(lambda: len(node.host.meta.group.members.learners) == 1)
         twin = node.copy_to("old")
         await (await cluster.session(1)).run(TABLE)
-        await until(lambda: cluster[2].host.meta.machine.applied > twin._files[0].log.last_index)
+        await until(lambda: cluster[2].host.meta.machine.applied > twin.disk.shards[0][1].log.last_index)
         await node.crash()
         twin.start()
         await until(lambda: not twin.running)

@@ -7,28 +7,14 @@ import asyncio
 import pytest
 
 from shardforge.cluster.safety import Outlook
-from shardforge.node.admin import Operations
 from shardforge.node.safety import PERMIT_SECONDS, Safety
-from shardforge.storage.layout import NodeIdentity
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 
 
 def safety_of(cluster: Cluster, number: int) -> Safety:
     """The answers of a node in its present life."""
-    node = cluster[number]
-    live, peering, identity = node.sessions.connected.live, node._peering, NodeIdentity(number, "simulated", "test")
-    operations = Operations(
-        live,
-        identity,
-        node.host,
-        peering,
-        lambda: node.controller,
-        lambda: node.clock.monotonic_ns() / 1e9,
-        instance=lambda: None,
-        backups=lambda: None,
-    )
-    return Safety(node.id, live, peering, node.clock, operations.status, lambda: False)
+    return cluster[number].node.parts.safety
 
 
 async def all_caught_up(cluster: Cluster) -> dict[int, Safety]:
@@ -46,7 +32,8 @@ async def two_ask_at_once(cluster: Cluster) -> None:
 
 async def one_asks_after_the_other(cluster: Cluster) -> None:
     answers = await all_caught_up(cluster)
-    assert await asyncio.gather(answers[3].check(), answers[2].why_needed()) == ["", ""]
+    assert await answers[3].check() == ""
+    assert (await asyncio.gather(answers[3].check(), answers[2].why_needed()))[1] == "", "a check holds nobody back"
     assert await answers[3].check() == await answers[3].why_needed() == "node 2 is about to stop", "two may stop"
     await asyncio.sleep(PERMIT_SECONDS)
     assert await answers[3].why_needed() == ""

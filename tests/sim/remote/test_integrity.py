@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.node.integrity import ABANDONED_SECONDS, BEGIN_CHECK, POLL_CHECK, IntegrityChecks
+from shardforge.node.integrity import ABANDONED_SECONDS, BEGIN_CHECK, POLL_CHECK
 from shardforge.sim.cluster import GC_RETENTION_SECONDS
 from shardforge.sql.ddl.integrity.sorting import items_of
 from shardforge.sql.session.background.integrity import IntegrityCheck
@@ -135,10 +135,7 @@ def test_a_migration_never_deadlocks_with_it_and_what_stays_locked_is_unchecked(
 def test_any_node_answers_a_poll_and_an_abandoned_check_gives_its_snapshot_up():
     async def scene(cluster):
         await families(cluster, 1000)
-        for node in cluster.nodes:
-            agent = node._peering
-            IntegrityChecks(node.id, agent.calls, agent.gate, node.clock, lambda node=node: node.instance)
-        calls, snapshots = cluster[1]._peering.calls, cluster[2].instance.store.coordinator.snapshots
+        calls, snapshots = cluster[1].node.peering.calls, cluster[2].instance.store.coordinator.snapshots
         check = await calls.to(2, BEGIN_CHECK, None)
         await asyncio.sleep(5)
         progress = await calls.to(3, POLL_CHECK, (*check, 0))

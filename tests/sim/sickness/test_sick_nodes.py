@@ -38,7 +38,7 @@ def unready(cluster: Cluster) -> set[int]:
 
 
 def sick_at(cluster: Cluster, node: int) -> dict[int, str]:
-    return {one: symptom.cause for one, symptom in cluster[node]._peering.link_watch.health.sick.items()}
+    return {one: symptom.cause for one, symptom in cluster[node].node.peering.link_watch.health.sick.items()}
 
 
 async def spread(cluster: Cluster) -> None:
@@ -135,7 +135,7 @@ async def a_lossy_link_is_cut(cluster: Cluster) -> None:
     """Without its other link, node 2 would be the one to stay."""
     async with suffering(cluster.world, [cluster[2]], "lossy", 0.3):
         cluster.cut(2, 3)
-        watch = cluster[1]._peering.link_watch
+        watch = cluster[1].node.peering.link_watch
         await until(lambda: watch.verdict.excluded)
         assert watch.verdict.excluded == {2}, "a healthy node is excluded"
 
@@ -172,7 +172,9 @@ def test_a_sick_node_leads_where_only_it_has_the_whole_log() -> None:
         await client.run(f"INSERT INTO t VALUES ({key})")
         await cluster.crash(1)
         held.drop()
-        cluster[2]._peering.link_watch.health.end_round = lambda *_: None  # so it is not let off for want of a majority
+        cluster[2].node.peering.link_watch.health.end_round = lambda *_: (
+            None
+        )  # so it is not let off for want of a majority
         cluster[2].host.surroundings.sick = frozenset([2])
         await until(lambda: cluster.leader_of(1) == 2, 8)
 

@@ -52,7 +52,7 @@ class Region(Cluster):
 
     def __init__(self, name: str, seed: int, nodes: int) -> None:
         super().__init__(seed, nodes, 1)
-        self.name = name
+        self.name = self.world.cluster_id = name
 
     async def open(self, place: str, _key_file: str) -> Archive:
         return await self.world.places[place]()
@@ -60,7 +60,6 @@ class Region(Cluster):
     async def start(self, *nodes: int) -> None:
         for node in nodes:
             self[node].start()
-            self[node].lifecycle._cluster_id = self.name
         await until(lambda: all(node.serves for node in self.nodes) and self.controller)
 
     async def command(self, command: Command, node: int = 1) -> Any:

@@ -81,7 +81,9 @@ async def test_a_node_that_asks_to_join_before_the_cluster_has_a_key_is_given_it
     async with running_node() as node:
         await until(lambda: node.controller is not None)
         asked.set()
-        admission = await node.admitting.admit(JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True))
+        admission = await node.parts.admitting.admit(
+            JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True)
+        )
         assert admission.key.secret
 
 
@@ -108,13 +110,13 @@ async def test_an_open_cluster_warns_beyond_loopback(caplog: pytest.LogCaptureFi
     logger.addHandler(caplog.handler)
     try:
         async with running_node() as node:
-            await node.admitting.warn_if_open("127.0.0.1", node.clock)
+            await node.parts.admitting.warn_if_open("127.0.0.1", node.clock)
             assert "any machine" not in caplog.text
-            await node.admitting.warn_if_open("0.0.0.0", node.clock)
+            await node.parts.admitting.warn_if_open("0.0.0.0", node.clock)
             assert "any machine" in caplog.text
             caplog.clear()
             await run(session_of(node), "ALTER ROLE shardforge PASSWORD 'secret'")
-            await node.admitting.warn_if_open("0.0.0.0", node.clock)
+            await node.parts.admitting.warn_if_open("0.0.0.0", node.clock)
             assert "any machine" not in caplog.text
     finally:
         logger.removeHandler(caplog.handler)

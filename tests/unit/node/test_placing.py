@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from copy import deepcopy
-from dataclasses import replace
 
 import msgspec
 import pytest
@@ -14,14 +13,14 @@ from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.plan import plan_of
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
-from shardforge.node import Founding, Node
+from shardforge.node import Node
 from shardforge.node.agent import CREATE
 from shardforge.node.controller.loop import ClusterController
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.storage.open_files import FileBudget
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.three_nodes import FAST, Three, until
+from tests.three_nodes import Three, until
 
 SECONDS_MAX = 40.0
 
@@ -30,15 +29,6 @@ class Four(Three):
     """Four nodes, of which each shard has three."""
 
     count, factor = 4, 3
-
-    async def start(self) -> None:
-        founders = dict.fromkeys(range(1, self.count + 1), "")
-        for number in founders:
-            replication = replace(FAST.replication, factor=self.factor)
-            config = replace(FAST, cluster=replace(FAST.cluster, node_id=number), replication=replication)
-            network = self.fabric.network(NodeId(number))
-            self.nodes[number] = Node(config, founding=Founding("", founders, network=network))
-        await asyncio.gather(*(node.start() for node in self.nodes.values()))
 
     async def settled(self) -> tuple[Node, ClusterController]:
         """The controller's node, once every shard has three voters. From then on only the test moves anything."""

@@ -11,7 +11,7 @@ from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
-from shardforge.node import Node
+from shardforge.node import Environment, Node
 from shardforge.versions import NEWEST
 from tests.e2e.replication.slots import SlotReader
 from tests.golden.releases import FORMAT_2, FORMAT_3, ClockOfThatDay, check_answers, unpack, unpacked
@@ -39,7 +39,7 @@ def check_what_backups_leave_out(node: Node) -> None:
 
 
 async def test_every_object_of_the_data_directory_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shardforge.node.node.SystemClock", partial(ClockOfThatDay, FORMAT_3))
+    monkeypatch.setattr("tests.inprocess.Environment", partial(Environment, clock=ClockOfThatDay(FORMAT_3)))
     config, file = unpacked(FORMAT_3, tmp_path), tmp_path / "data" / "cluster" / "node.toml"
     async with running_node(config) as node:
         await check_answers(session_of(node), FORMAT_2)

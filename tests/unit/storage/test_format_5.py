@@ -20,7 +20,7 @@ from shardforge.backup.standby.record import read_record
 from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import moment_of
-from shardforge.node import Node
+from shardforge.node import Environment, Node
 from shardforge.versions import NEWEST
 from tests.golden.format_5.record import DIARY, KEY
 from tests.golden.releases import FORMAT_4, FORMAT_5, ClockOfThatDay, check_answers, unpack, unpacked
@@ -35,7 +35,7 @@ finds_the_place = pytest.mark.skipif(sys.platform != "linux", reason="the stored
 
 @pytest.fixture(autouse=True)
 def on_that_day(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shardforge.node.node.SystemClock", partial(ClockOfThatDay, FORMAT_5))
+    monkeypatch.setattr("tests.inprocess.Environment", partial(Environment, clock=ClockOfThatDay(FORMAT_5)))
     monkeypatch.chdir(tmp_path)
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -21,9 +21,12 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
+from shardforge.node.membership.discovery import asking, survey
+from shardforge.node.membership.own_address import OwnAddress
 from shardforge.node.membership.takeover import Claimant
-from shardforge.ports import Clock, Network
+from shardforge.ports import Clock
 from shardforge.rpc.calls import pack, unpack
+from shardforge.server.peer.endpoint import Endpoint
 
 ANNOUNCE = "announce"
 """Says where a member is, and asks what its state is: "" when there was never such a member."""
@@ -48,19 +51,18 @@ class AddressAnnouncer:
 
     def __init__(
         self,
-        node: NodeId,
         peering: NodeAgent,
-        network: Network,
+        network: Endpoint,
         clock: Clock,
         controller: Callable[[], ClusterController | None],
         claimant: Claimant,
-        find_address: Callable[[], Awaitable[None]],
-        find_members: Callable[[], Awaitable[None]],
+        address: OwnAddress,
+        seeds: Sequence[str],
     ) -> None:
         self._claimant = claimant
-        self._find_address = find_address
-        self._find_members = find_members
-        self._node = node
+        self._address = address
+        self._seeds = seeds
+        self._node = network.node
         self._peering = peering
         self._network = network
         self._clock = clock
@@ -71,7 +73,7 @@ class AddressAnnouncer:
         """Announce this node whenever there is need; return when it is known to have left. Raises SupersededError."""
         unheard = True
         while True:
-            await self._find_address()
+            await self._address.find(self._peering.book)
             await self._claimant.note_place()
             if unheard or self._peering.unasked_seconds > UNASKED_SECONDS:
                 states = await self._announce()
@@ -83,6 +85,14 @@ class AddressAnnouncer:
                     await self._find_members()
             await self._claimant.check(seeds=unheard)
             await self._clock.sleep(TICK_SECONDS)
+
+    async def _find_members(self) -> None:
+        """Look for members at the listed addresses, in case all of them have moved at once."""
+        answers, _ = await survey(asking(self._network), self._seeds)
+        for address, one in answers.items():
+            is_member = one.cluster_id == self._network.cluster_id and one.node in self._network.nodes
+            if is_member and one.claim >= self._network.claims.known.get(one.node, 0):
+                self._network.set_address(one.node, address, unless_connected=True)
 
     async def _announce(self) -> list[str]:
         """Announce this node, and return the answers of the nodes that know something about it."""

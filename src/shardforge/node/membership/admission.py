@@ -25,7 +25,8 @@ from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
-from shardforge.server.peer.network import KEY_HINT, PeerNetwork
+from shardforge.server.peer.endpoint import Endpoint
+from shardforge.server.peer.network import KEY_HINT
 from shardforge.server.peer.opening import Standing
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.layout import NodeIdentity
@@ -44,7 +45,7 @@ class AdmissionService:
         self,
         identity: NodeIdentity,
         live: LiveConfig,
-        network: PeerNetwork,
+        network: Endpoint,
         address: OwnAddress,
         peering: NodeAgent,
         keyring: Keyring,
@@ -59,6 +60,7 @@ class AdmissionService:
         self._keyring = keyring
         self._controller = controller
         self._instance = instance
+        network.serve_strangers(JOIN.name, self.on_stranger)
         peering.calls.serve(JOIN, self._admit)
         peering.calls.serve(IS_OPEN, self._is_open)
 

@@ -14,12 +14,11 @@ from shardforge.cluster.founding import Presence, has_outgrown
 from shardforge.config import Config, ConfigError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
-from shardforge.node.membership.discovery import WHO, find_cluster, survey
+from shardforge.node.membership.discovery import WHO, asking, find_cluster, survey
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack
-from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing
 from shardforge.server.peer.outgoing import BACKOFF as REDIALLING
 from shardforge.storage.layout import NodeIdentity
@@ -37,17 +36,16 @@ class Arrival:
     def __init__(
         self,
         config: Config,
-        seeds: Sequence[str],
         local: LocalIdentity,
-        network: PeerNetwork,
         address: OwnAddress,
         clock: Clock,
         peering: Callable[[], NodeAgent | None],
     ) -> None:
         self._config = config
-        self._seeds = sorted(seeds)
+        self._seeds = sorted(local.seeds)
         self._local = local
-        self._network = network
+        self._network = network = local.network
+        self._ask = asking(network)
         self._address = address
         self._clock = clock
         self._peering = peering
@@ -65,9 +63,6 @@ class Arrival:
     async def _on_who(self, _standing: Standing, _body: bytes) -> bytes:
         return pack(self._presence(self._seeds))
 
-    async def _ask(self, address: str) -> bytes:
-        return await self._network.ask(address, WHO.name, b"", WHO.seconds)
-
     async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:
         """The node's identity. `listening_since` None: nobody may dial it yet. Raises DatabaseError."""
         local, seeds = self._local, self._seeds
@@ -78,8 +73,7 @@ class Arrival:
             seeds = await self._outgrown_by(known, [*seeds, *callers]) if known else callers
             if seeds and known:
                 local.put_aside()
-                known, self._network.node, self._network.cluster_id = None, NodeId(0), ""
-                self._network.claims.own, self._network.claims.holds = 0, True
+                known = None
             elif seeds:
                 log.warning("members of a cluster look for a node at this address, so this one joins them")
         if known is not None:
@@ -93,7 +87,7 @@ class Arrival:
             if decision.members:
                 return await self._join(decision.members)
             self._check_others_can_join()
-        return local.found(self._network)
+        return local.found()
 
     async def _callers(self, listening_since: float) -> list[str]:
         """The addresses of the members that have dialled this node."""
@@ -105,7 +99,7 @@ class Arrival:
 
     async def _outgrown_by(self, known: NodeIdentity, addresses: Sequence[str]) -> list[str]:
         answers, _ = await survey(self._ask, set(addresses))
-        members = self._local.stored_members()
+        members = self._local.disk.identity.members
         return sorted(at for at, one in answers.items() if has_outgrown(one, known.cluster_id, self._local.id, members))
 
     def _check_others_can_join(self) -> None:
@@ -120,12 +114,4 @@ class Arrival:
 
     async def _join(self, members: Sequence[str]) -> NodeIdentity:
         await self._address.locate(members)
-        return await self._local.join(self._network, members, self._address(), self._run)
-
-    async def find_members(self) -> None:
-        """Look for members at the listed addresses, in case all of them have moved at once."""
-        answers, _ = await survey(self._ask, self._config.cluster.seeds)
-        for address, one in answers.items():
-            is_member = one.cluster_id == self._network.cluster_id and one.node in self._network.nodes
-            if is_member and one.claim >= self._network.claims.known.get(one.node, 0):
-                self._network.set_address(one.node, address, unless_connected=True)
+        return await self._local.join(members, self._address())

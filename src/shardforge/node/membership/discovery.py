@@ -11,6 +11,7 @@ from shardforge.cluster.founding import Decision, Presence, decide
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method, unpack
+from shardforge.server.peer.endpoint import Endpoint
 
 WHO: Final = Method("who", NOTHING, Presence, 3.0)
 """Asks who is at an address; open to anybody."""
@@ -21,6 +22,11 @@ Ask = Callable[[str], Awaitable[bytes]]
 """Calls `WHO` at an address."""
 
 log = logging.getLogger("shardforge.cluster")
+
+
+def asking(network: Endpoint) -> Ask:
+    """The way to ask over a node's network."""
+    return lambda address: network.ask(address, WHO.name, b"", WHO.seconds)
 
 
 async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presence], dict[str, DatabaseError]]:
@@ -34,7 +40,7 @@ async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presen
         except DatabaseError as error:
             failures[address] = error
 
-    await asyncio.gather(*map(ask_one, addresses))
+    await asyncio.gather(*map(ask_one, sorted(addresses)))
     return answers, failures
 
 

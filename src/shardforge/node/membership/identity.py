@@ -9,40 +9,75 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
+from shardforge import __version__
 from shardforge.adapters import logs
+from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, NetworkError, StorageError
 from shardforge.ids import META_SHARD, NodeId
+from shardforge.node.environment import Environment
 from shardforge.node.keyring import configured_key
 from shardforge.node.membership.discovery import JOIN_SECONDS
-from shardforge.node.membership.join import PAUSE_SECONDS, Admission, join
+from shardforge.node.membership.join import PAUSE_SECONDS, Admission, JoinRequest, join
 from shardforge.node.membership.outdated import check_may_join, check_may_skip_versions
+from shardforge.node.membership.record import SupersededError, read_record, write_record
+from shardforge.node.memory_disk import MemoryDisk
 from shardforge.node.reports import AddressBook
-from shardforge.server.peer.network import PeerNetwork
+from shardforge.ports import Blocking
+from shardforge.server.peer.endpoint import Endpoint
+from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage.damage import DamageError
+from shardforge.storage.files import failure
 from shardforge.storage.layout import DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
-from shardforge.storage.process_folders import further_folders, number_of
-from shardforge.versions import NEWEST, OLDEST, VersionState
+from shardforge.storage.process_folders import further_folders, number_of, require_whole
+from shardforge.txn.hosts import files_in_memory
+from shardforge.versions import NEWEST, ClusterVersion, VersionState
 
 log = logging.getLogger("shardforge.node")
 
 
-class LocalIdentity:
-    """A node's id, its data directory, and the logs in it. `directory` None: in memory."""
+class Founding(NamedTuple):
+    """The cluster that a new node founds. By default it is alone there; tests and the simulator begin with several."""
 
-    def __init__(self, config: Config, machine: NodeId | None = None) -> None:
-        """`machine`: the first process of this machine, if it is not this one."""
+    cluster_id: str = ""
+    nodes: Mapping[int, str] = {}
+    """The nodes' addresses, by id."""
+    key: ClusterKey | None = None
+    """The cluster key, where all nodes hold it from the start."""
+    observers: Collection[NodeId] = ()
+    machines: Mapping[NodeId, NodeId] = {}
+    """The first process of each further one."""
+    shards: Sequence[ShardDescriptor] = ()
+    """The first shards, each on its voters. Without any, all nodes vote in those of the configuration."""
+    version: ClusterVersion = NEWEST
+
+    @property
+    def addresses(self) -> dict[NodeId, str]:
+        """`nodes`, with the type of ids."""
+        return {NodeId(node): address for node, address in self.nodes.items()}
+
+
+class LocalIdentity:
+    """A node's id and key, which its disk keeps and its network shows. `directory` None: in memory."""
+
+    def __init__(
+        self, config: Config, environment: Environment, seeds: Sequence[str], founding: Founding, machine: NodeId | None
+    ) -> None:
+        """`seeds` are addresses of members. `machine`: the first process of this machine, if it is not this one."""
+        self.seeds = seeds
+        self.founding = founding
+        self._environment = environment
         self.id = NodeId(config.cluster.node_id or 1)
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
-        """The other nodes, as this node learned of them when it joined just now."""
+        """The other nodes, as this node learned of them when it joined or founded their cluster just now."""
         self.key = ClusterKey()
-        """The cluster key that the node starts with."""
         self._config = config
         self.machine = machine
         self._closers: list[Callable[[], None]] = []
@@ -53,8 +88,59 @@ class LocalIdentity:
             return None
         return Path(self._config.cluster.data_directory)
 
-    def open_known(self) -> NodeIdentity | None:
-        """The identity that the data directory has; None if it is new. Raises StorageError."""
+    @property
+    def disk(self) -> DataDirectory | MemoryDisk:
+        """The data directory, or what takes its place."""
+        return self.directory or self._environment.disk
+
+    @property
+    def first_voters(self) -> list[NodeId]:
+        """The voters of the shards that a founder makes."""
+        return sorted(self.founding.addresses) or [self.id]
+
+    async def open(self, network: Endpoint, blocking: Blocking) -> NodeIdentity | None:
+        """Lock the disk, and return the node's identity; None if it has to ask others. Raises DatabaseError."""
+        self.network, self.blocking = network, blocking
+        network.cluster_version = lambda: self.disk.version.version
+        known, record = self._open_known(), read_record(self.disk)
+        if record.superseded:
+            raise SupersededError(record.superseded)
+        if self._environment.siblings is None and self.directory is not None:
+            require_whole(self.directory.path)
+        network.claims.own, network.claims.holds = record.claim, known is None
+        self._show("" if known is None else known.cluster_id)
+        await self._update_format()
+        if known is None and not self.seeds and self._environment.listening_since is None:
+            return self.found()
+        return known
+
+    def _show(self, cluster_id: str) -> None:
+        """Let the network speak as this node of a cluster, or as a stranger."""
+        self.network.node, self.network.cluster_id = self.id if cluster_id else NodeId(0), cluster_id
+        key, required = self.key, self._config.security.require_cluster_key
+        self.network.use_key(ClusterKey(key.secret if required or cluster_id else "", key.required and required))
+
+    async def keep_key(self, key: ClusterKey) -> None:
+        """Make a cluster key durable, and then use it."""
+        disk = self.disk
+        if isinstance(disk, MemoryDisk):
+            disk.key = key
+        else:
+            await self.blocking.run(lambda: disk.write_key(key.secret, key.required))
+        self.key = key
+        self._show(self.network.cluster_id)
+
+    async def keep_record(self, record: Record) -> None:
+        """Make a record of claims durable. Raises StorageError."""
+        try:
+            await self.blocking.run(lambda: write_record(self.disk, record))
+        except OSError as error:
+            raise failure(error, "write the claims") from error
+
+    def _open_known(self) -> NodeIdentity | None:
+        if (memory := self._environment.disk).node is not None:
+            self.id, self.key = NodeId(memory.node.node_id), memory.key
+            return memory.node
         path, cluster = self._path, self._config.cluster
         made_anew = "" if path is None else make_identity_anew(path, cluster.name, cluster.node_id)
         known = None if path is None else DataDirectory.known(path)
@@ -70,26 +156,18 @@ class LocalIdentity:
             log.warning("node %d did not join as an observer: cluster.observer changes nothing", self.id)
         return directory.node
 
-    def stored_members(self) -> tuple[int, ...]:
-        """The members that the data directory knows of."""
-        return () if self.directory is None else self.directory.identity.members
-
-    def version(self, *, founder: bool) -> VersionState:
-        """The cluster's version as the node's disk has it. A node in memory that has joined learns it from its book."""
-        return VersionState.at(NEWEST if founder else OLDEST) if self.directory is None else self.directory.version
-
-    async def update_format(self, network: PeerNetwork) -> None:
+    async def _update_format(self) -> None:
         """Give an outdated data directory the newest format. Raises StorageError if it has to stay as it is."""
         directory = self.directory
         if directory is not None and directory.is_outdated:
-            await check_may_skip_versions(directory, network, holds_version=self._config.cluster.hold_version)
+            await check_may_skip_versions(directory, self.network, holds_version=self._config.cluster.hold_version)
             directory.write_version(directory.version)
             log.info("the data directory has cluster version %s now, and older releases refuse it", NEWEST.label)
 
     def stored_address(self) -> str:
         """The address that the others last had of this node, or ""."""
-        known = None if self.directory is None else self.directory.identity
-        return "" if known is None else dict(zip(known.members, known.addresses, strict=False)).get(self.id, "")
+        known = self.disk.identity
+        return dict(zip(known.members, known.addresses, strict=False)).get(self.id, "")
 
     def votes_alone(self) -> bool:
         """Whether the data directory says that this node needs no other to serve."""
@@ -111,39 +189,62 @@ class LocalIdentity:
         log.error("%s. The node joins anew. The old files are in %s", why, directory.retire())
         self.close()
         self.directory, self.id = None, NodeId(self._config.cluster.node_id or 1)
+        self.network.node, self.network.cluster_id = NodeId(0), ""
+        self.network.claims.own, self.network.claims.holds = 0, True
 
-    def found(self, network: PeerNetwork, cluster_id: str = "") -> NodeIdentity:
-        """Be the first node of a cluster; `cluster_id` is that of one in memory. Raises DatabaseError."""
-        path, cluster = self._path, self._config.cluster
-        if cluster.observer:
+    def found(self) -> NodeIdentity:
+        """Be a first node of a cluster. Raises DatabaseError."""
+        path, cluster, founding = self._path, self._config.cluster, self.founding
+        if cluster.observer and not founding.nodes:
             raise ConsensusError(
                 "an observer cannot be the first node of a cluster: nobody would vote",
                 "55000",
                 hint="Name a node of the cluster to join, with --join HOST:PORT.",
             )
-        identity = NodeIdentity(self.id, cluster_id or str(uuid.uuid4()), cluster.name)
-        if path is not None:
-            identity = self._open(path, cluster.name, "").node
-        network.node, network.cluster_id = self.id, identity.cluster_id
+        self.key = founding.key or self.key
+        if founding.nodes:
+            self.book = AddressBook(0, NodeId(0), list(founding.addresses.items()))
+        identity = self._found_in_memory() if path is None else self._open(path, cluster.name, "").node
+        self._show(identity.cluster_id)
         return identity
 
-    async def join(self, network: PeerNetwork, members: Sequence[str], address: str, run: str) -> NodeIdentity:
+    def _found_in_memory(self) -> NodeIdentity:
+        founding, disk = self.founding, self._environment.disk
+        for shard in founding.shards or initial_shards(self._config.sharding.initial_shard_count, self.first_voters):
+            if self.id in shard.voters:
+                files_in_memory(disk.shards, shard)
+        disk.key, disk.version = self.key, VersionState.at(founding.version)
+        disk.record = Record(address=founding.nodes.get(self.id, ""), files=disk.name)
+        disk.node = NodeIdentity(self.id, founding.cluster_id or self._uuid(), self._config.cluster.name, founder=False)
+        return disk.node
+
+    def _uuid(self) -> str:
+        return str(uuid.UUID(self._environment.token(16), version=4))
+
+    async def join(self, members: Sequence[str], address: str) -> NodeIdentity:
         """Join the cluster of these members. Raises DatabaseError."""
-        admission = await self._admission(network, members, address, run)
+        admission = await self._admission(members, address)
         check_may_join(admission)
         self.key = ClusterKey(admission.key.secret or self.key.secret, admission.key.required)
         self.id, self.book = admission.node, admission.book
-        network.node, network.cluster_id = admission.node, admission.cluster_id
+        identity = NodeIdentity(admission.node, admission.cluster_id, admission.cluster_name, founder=False)
         path, name = self._path, self._config.cluster.name
-        if path is not None:
+        if path is None:
+            self._environment.disk.node, self._environment.disk.key = identity, self.key
+        else:
             self._open(path, admission.cluster_name, admission.cluster_id)
+        self._show(admission.cluster_id)
         if name != admission.cluster_name:
             log.warning('this node has joined cluster "%s", though cluster.name is "%s"', admission.cluster_name, name)
-        return NodeIdentity(admission.node, admission.cluster_id, admission.cluster_name, founder=False)
+        return identity
 
-    async def _admission(self, network: PeerNetwork, seeds: Sequence[str], address: str, run: str) -> Admission:
-        cluster, machine = self._config.cluster, self.machine
+    async def _admission(self, seeds: Sequence[str], address: str) -> Admission:
+        cluster, machine, network = self._config.cluster, self.machine, self.network
         folder = Path(cluster.data_directory)
+        place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder)
+        request = JoinRequest(
+            self._uuid(), address, __version__, NodeId(cluster.node_id), *place, takes_key=True, run=network.claims.run
+        )
         deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
         while True:
             if machine is not None:
@@ -151,17 +252,7 @@ class LocalIdentity:
             if self._config.security.require_cluster_key:
                 network.use_key(self.key)
             try:
-                return await join(
-                    network,
-                    seeds,
-                    address,
-                    cluster.node_id,
-                    observer=cluster.observer,
-                    locality=cluster.locality,
-                    machine=machine,
-                    process=1 if machine is None else number_of(folder),
-                    run=run,
-                )
+                return await join(network, seeds, request)
             except NetworkError as error:
                 # During an upgrade the machine's first process gets its key only after it has started.
                 if machine is None or error.sqlstate != "28000" or asyncio.get_running_loop().time() > deadline:

@@ -7,19 +7,17 @@ node, after a time-out) gives the same id. Whoever is asked and is not the contr
 from __future__ import annotations
 
 import asyncio
-import uuid
 from collections.abc import Sequence
 
 import msgspec
 
-from shardforge import __version__
 from shardforge.cluster.key import ClusterKey
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.membership import discovery
 from shardforge.node.reports import AddressBook
 from shardforge.rpc.calls import Method, pack, unpack
-from shardforge.server.peer.network import PeerNetwork
+from shardforge.server.peer.endpoint import Endpoint
 
 PAUSE_SECONDS = 0.5
 
@@ -60,26 +58,11 @@ JOIN = Method("join", JoinRequest, Admission, 10.0)
 """Asks for membership; open to nodes that belong to no cluster."""
 
 
-async def join(
-    network: PeerNetwork,
-    seeds: Sequence[str],
-    address: str,
-    node: int,
-    *,
-    observer: bool = False,
-    locality: str = "",
-    machine: NodeId | None = None,
-    process: int = 1,
-    run: str = "",
-) -> Admission:
+async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest) -> Admission:
     """Ask the seeds, one after the other and again, until one admits this node.
 
     Raises DatabaseError when one refuses, NetworkError 08006 when none could be reached in `JOIN_SECONDS`.
     """
-    token = str(uuid.uuid4())
-    request = JoinRequest(
-        token, address, __version__, NodeId(node), observer, locality, machine, process, takes_key=True, run=run
-    )
     last: DatabaseError | None = None
     loop = asyncio.get_running_loop()
     deadline = loop.time() + discovery.JOIN_SECONDS

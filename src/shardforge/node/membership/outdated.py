@@ -13,14 +13,14 @@ from shardforge import __version__
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.join import Admission
-from shardforge.server.peer.network import PeerNetwork
+from shardforge.server.peer.endpoint import Endpoint
 from shardforge.storage.layout import DataDirectory
 from shardforge.versions import NEWEST, OLDEST
 
 _THROUGH_PREVIOUS: Final = f"Run release {OLDEST.label} on all nodes until the cluster's version is {OLDEST.label}."
 
 
-async def check_may_skip_versions(directory: DataDirectory, network: PeerNetwork, *, holds_version: bool) -> None:
+async def check_may_skip_versions(directory: DataDirectory, network: Endpoint, *, holds_version: bool) -> None:
     """Raise StorageError F0000 if an outdated directory has to stay as it is.
 
     The new format closes the way back. So it is refused while an older node runs, or the operator holds the version.
@@ -44,7 +44,7 @@ async def check_may_skip_versions(directory: DataDirectory, network: PeerNetwork
         )
 
 
-async def _runs_older_release(network: PeerNetwork, address: str) -> bool:
+async def _runs_older_release(network: Endpoint, address: str) -> bool:
     try:
         async with asyncio.timeout(WHO.seconds):
             hello = await network.hello_of(address)

@@ -7,6 +7,7 @@ import logging
 from shardforge.cluster.claims import Record
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.memory_disk import MemoryDisk
 from shardforge.shard.host.floors import Floor
 from shardforge.storage.damage import DamageError
 from shardforge.storage.flat_toml import Value
@@ -27,10 +28,10 @@ class SupersededError(StorageError):
         )
 
 
-def read_record(directory: DataDirectory | None) -> Record:
-    """The record of a directory; an empty one in memory, and after `shardforge recover`."""
-    if directory is None:
-        return Record()
+def read_record(directory: DataDirectory | MemoryDisk) -> Record:
+    """The record of a directory; an empty one after `shardforge recover`."""
+    if isinstance(directory, MemoryDisk):
+        return directory.record
     try:
         found = directory.read_claims()
     except DamageError as error:  # the members tell their claims again, and refuse this node if it had one of its own
@@ -50,8 +51,11 @@ def read_record(directory: DataDirectory | None) -> Record:
     )
 
 
-def write_record(directory: DataDirectory, record: Record) -> None:
+def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
     """Make a record durable. Blocks. Raises StorageError."""
+    if isinstance(directory, MemoryDisk):
+        directory.record = record
+        return
     floors = record.floors.values()
     values: dict[str, Value] = {
         "cluster_id": directory.identity.cluster_id,
@@ -70,13 +74,13 @@ def write_record(directory: DataDirectory, record: Record) -> None:
     directory.write_claims(values)
 
 
-def name_of_files(directory: DataDirectory | None) -> str:
+def name_of_files(directory: DataDirectory | MemoryDisk) -> str:
     """`Record.files` of a directory; empty where the system cannot tell.
 
     It names the lock. So whoever finds the same name in the record knows that the process which wrote it has ended.
     """
-    if directory is None:
-        return ""
+    if isinstance(directory, MemoryDisk):
+        return directory.name
     try:
         return directory.files.identity(directory.path / LOCK_FILE)
     except OSError:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from math import inf
 from random import Random
 from typing import Final
@@ -33,8 +33,9 @@ from shardforge.cluster.claims import (
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
-from shardforge.node.membership.record import SupersededError
-from shardforge.node.membership.witness import INQUIRE, Addressed, Witness, accounts_of, is_rival, who_answers
+from shardforge.node.membership.identity import LocalIdentity
+from shardforge.node.membership.record import SupersededError, name_of_files, read_record
+from shardforge.node.membership.witness import INQUIRE, Witness, accounts_of, is_rival, who_answers
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack, unpack
 from shardforge.shard.host.floors import renew_promise
@@ -50,29 +51,19 @@ log = logging.getLogger("shardforge.cluster")
 class Claimant:
     """One process's claim to its node's id. Its methods raise SupersededError."""
 
-    def __init__(
-        self,
-        host: Host,
-        peering: NodeAgent,
-        network: Addressed,
-        clock: Clock,
-        record: Record,
-        write: Callable[[Record], Awaitable[None]],
-        files: str,
-        seeds: Collection[str],
-    ) -> None:
-        """`write` makes a record durable. `files`: see `Record`. `seeds` are further addresses of members."""
+    def __init__(self, host: Host, peering: NodeAgent, local: LocalIdentity, clock: Clock) -> None:
+        network, record, files = local.network, read_record(local.disk), name_of_files(local.disk)
         self._node = host.node
         self._host = host
         self._peering = peering
         self._network = network
         self._clock = clock
         self._record = self._written = record
-        self._write = write
+        self._write = local.keep_record
         self._writing = asyncio.Lock()
         self._files = files
         self._same_files = bool(files) and files == record.files
-        self._seeds = seeds
+        self._seeds = local.seeds
         self._home = record.address or dict(peering.book.nodes).get(host.node, "")
         self._is_at_home = False
         """Whether this very process answers at the node's last address, which is then only another name of its own."""
@@ -87,7 +78,7 @@ class Claimant:
 
     # ---- the start -------------------------------------------------------------------------------
 
-    def resume(self) -> bool:
+    def _resume(self) -> bool:
         """Hold the id, if that needs no question; whether it does."""
         stays = self._record.settled and self._same_files and self._home == self._peering.address()
         if self._claims.holds or stays or len(self._peering.book.nodes) <= 1:
@@ -99,7 +90,7 @@ class Claimant:
         meta = self._host.find_meta()
         if not self._claims.holds and meta is not None and meta.group.alone and self._home == self._peering.address():
             await self.check(seeds=False)  # the only voter would serve at once, and nobody could refuse it
-        if self.resume() or not self._record.settled:
+        if self._resume() or not self._record.settled:
             return self._claims.holds
         if self._home == self._peering.address():
             await self._look_at_home()

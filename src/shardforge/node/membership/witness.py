@@ -4,37 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Final
 
-from shardforge.cluster.claims import Account, Claims, Inquiry, Testimony
+from shardforge.cluster.claims import Account, Inquiry, Testimony
 from shardforge.cluster.founding import Presence
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.discovery import WHO
 from shardforge.rpc.calls import Method, pack, unpack
+from shardforge.server.peer.endpoint import Endpoint
 from shardforge.shard.host.host import Host
 
 INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2)
 """It is called by address, because neither side need hold its id."""
 
 
-class Addressed(Protocol):
-    """The part of a node's network that knows addresses and claims."""
-
-    cluster_id: str
-    claims: Claims
-
-    async def ask(self, address: str, method: str, body: bytes, timeout: float) -> bytes:
-        """Call whichever process is at an address. Raises DatabaseError."""
-        ...
-
-    def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """Answer such calls of processes that have the cluster's key."""
-        ...
-
-
-async def who_answers(network: Addressed, address: str, node: NodeId) -> Presence | None:
+async def who_answers(network: Endpoint, address: str, node: NodeId) -> Presence | None:
     """The process that answers as this node at an address, if there is one."""
     if not address:
         return None
@@ -65,7 +51,7 @@ def accounts_of(host: Host, about: NodeId) -> list[Account]:
 class Witness:
     """Answers from the moment when the replicas are open, also while this process takes over its own id."""
 
-    def __init__(self, host: Host, peering: NodeAgent, network: Addressed, keep: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, host: Host, peering: NodeAgent, network: Endpoint, keep: Callable[[], Awaitable[None]]) -> None:
         """`keep` makes the known claims durable."""
         self.askers: dict[NodeId, str] = {}
         """The address from which each node has last asked. Nodes that have all moved find each other by these."""

@@ -16,19 +16,19 @@ import asyncio
 import logging
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from shardforge import unpatched
-from shardforge.cluster.claims import Claims
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
-from shardforge.ports import CALL_SECONDS, CallHandler, refused
+from shardforge.ports import CALL_SECONDS, refused
 from shardforge.scheduler.waiting import Tasks, cancel_all
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
-from shardforge.server.peer.incoming import Handlers, Incoming, StrangerHandler, unknown
+from shardforge.server.peer.endpoint import Endpoint, Traffic
+from shardforge.server.peer.incoming import Incoming
 from shardforge.server.peer.opening import (
     Dialled,
     Handshake,
@@ -42,7 +42,7 @@ from shardforge.server.peer.opening import (
 )
 from shardforge.server.peer.outgoing import QUEUE_BYTES_MAX, Peer
 from shardforge.server.tls import PeerContexts
-from shardforge.versions import OLDEST, ClusterVersion
+from shardforge.versions import OLDEST
 
 KEY_HINT = (
     "`shardforge cluster key --data-dir DIR` prints the key on the machine of a member."
@@ -55,7 +55,7 @@ log = logging.getLogger("shardforge.peer")
 __all__ = ["KEY_HINT", "PeerNetwork", "authenticated", "tune"]
 
 
-class PeerNetwork:
+class PeerNetwork(Endpoint):
     """This node's connections to all others."""
 
     def __init__(
@@ -66,29 +66,13 @@ class PeerNetwork:
         tls: PeerContexts | None = None,
         queue_bytes_max: int = QUEUE_BYTES_MAX,
     ) -> None:
-        self.node = node
-        self.cluster_id = cluster_id
-        """Empty until this node belongs to a cluster; it may then only `ask`."""
-        self.claims = Claims(unpatched.uuid4().hex)
+        super().__init__(node, cluster_id, unpatched.uuid4().hex)
         self.claims.on_higher = self._disconnect
-        self.frames_received = 0
         self._tls = tls
         self._mixed_tls = False
         self._dialled_in_clear: set[NodeId] = set()
-        self.own_problem: Callable[[], str] = lambda: ""
-        """Says what is wrong with this node's certificate."""
-        self.own_address: Callable[[], str] = lambda: ""
-        self.cluster_version: Callable[[], ClusterVersion] = lambda: OLDEST
-        """Members whose releases do not know it are refused."""
-        self.trusts: Callable[[asyncio.BaseTransport], bool] = lambda transport: False
-        """Says whether a caller without a key is an operator all the same."""
-        self.callers: set[str] = set()
-        """The addresses of the first members of any cluster that have dialled this node."""
-        self.greetings_failed = 0
         self._refusals: deque[tuple[str, str]] = deque(maxlen=CALLERS_MAX)
         """The last ones that were logged: a node that is refused dials twice a second."""
-        self._operations: set[str] = set()
-        self._key = ClusterKey()
         self._random = rng
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
@@ -99,16 +83,11 @@ class PeerNetwork:
         self._gone_reconnects = 0
         self._incoming: dict[NodeId, Incoming] = {}
         self._strangers: set[Incoming] = set()
-        self._handlers = Handlers()
-        self._take: Callable[[NodeId, bytes], None] | None = None
-        self._break: Callable[[NodeId], None] = lambda node: None
-        self._lose: Callable[[NodeId], None] = lambda node: None
         self._tasks = Tasks()
-        self._closed = False
 
     def use_key(self, key: ClusterKey) -> None:
         """Prove this key from now on. If it is required, end the connections of nodes that have not proved it."""
-        self._key = key
+        super().use_key(key)
         if key.required:
             for link in [link for link in self._incoming.values() if link.standing < Standing.PROVEN]:
                 self._send_away(link)
@@ -194,69 +173,16 @@ class PeerNetwork:
         peer = self._peers.get(node)
         return 0 if peer is None else peer.progress()
 
-    def tell(self, node: NodeId, method: str, body: bytes) -> None:
-        """A call that is not waited for, and may fail."""
-        self.call(node, method, body).add_done_callback(lambda answer: answer.cancelled() or answer.exception())
-
     @property
     def nodes(self) -> list[NodeId]:
         """The other nodes whose addresses are known."""
         return list(self._peers)
 
-    def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
-        """Set the handler of the frames that arrive."""
-        self._take = handler
-
     def is_clear(self, node: NodeId) -> bool:
         """Whether both connections with a node are there, and ours takes more bytes."""
         return node in self._incoming and node in self._peers and self._peers[node].writable
 
-    def on_broken(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler that is told when either connection with a node has ended."""
-        self._break = handler
-
-    def on_lost(self, handler: Callable[[NodeId], None]) -> None:
-        """Set the handler that is told when the connection from a node has broken."""
-        self._lose = handler
-
-    def serve(self, method: str, handler: CallHandler) -> None:
-        """Set the handler of the calls of one method."""
-        self._handlers.of_members[method.encode()] = handler
-
-    # ---- nodes that belong to no cluster yet -----------------------------------------------------
-
-    def serve_strangers(self, method: str, handler: StrangerHandler) -> None:
-        """Let `handler` answer a method for whoever belongs to no cluster."""
-        self._handlers.of_strangers[method.encode()] = handler
-
-    def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """Answer a method for processes that prove what members have to, whether or not they hold an id."""
-
-        async def checked(standing: Standing, body: bytes) -> bytes:
-            if self._key.required and standing < Standing.PROVEN:
-                raise NetworkError(f'"{method}" is only for nodes of the cluster', "42501")
-            return await handler(body)
-
-        self.serve_strangers(method, checked)
-
-    def open_to_operators(self, method: str) -> None:
-        """Answer a method of members also for commands with the key or a certificate, and for trusted ones."""
-
-        async def handler(standing: Standing, body: bytes) -> bytes:
-            if standing is Standing.UNKNOWN:
-                hint = "Give a superuser's password in PGPASSWORD, or a node's --config or --certs."
-                raise NetworkError(f'"{method}" is only for operators', "42501", hint=hint)
-            return await self.operate(method, body)
-
-        self._operations.add(method)
-        self.serve_strangers(method, handler)
-
-    async def operate(self, method: str, body: bytes) -> bytes:
-        """Answer a method that is open to operators. Raises DatabaseError."""
-        if method not in self._operations:
-            raise unknown(method.encode())
-        answer = self._handlers.of_members[method.encode()](NodeId(0), body)
-        return answer if isinstance(answer, bytes) else await answer
+    # ---- by address ------------------------------------------------------------------------------
 
     async def ask(self, address: str, method: str, body: bytes, timeout: float, *, proves: bool = True) -> bytes:
         """Call a method that is open to strangers, of whichever node is at `address`. Raises DatabaseError.
@@ -290,21 +216,14 @@ class PeerNetwork:
 
     # ---- metrics ---------------------------------------------------------------------------------
 
-    @property
-    def frames_dropped(self) -> int:
-        """Frames that were never sent: nobody to send them to, or too much waiting."""
-        return self._unknown_dropped + sum(peer.frames_dropped for peer in self._peers.values())
-
-    @property
-    def frames_sent(self) -> int:
-        """Frames handed to connections."""
-        return self._other_sent + sum(peer.frames_sent for peer in self._peers.values())
-
-    @property
-    def reconnects(self) -> int:
-        """Connections to other nodes that were made again."""
-        again = sum(max(0, peer.links - 1) for peer in self._peers.values())
-        return self._gone_reconnects + again
+    def traffic(self) -> Traffic:
+        """The counts of all connections, also of those to nodes that have left."""
+        peers = self._peers.values()
+        return Traffic(
+            self._other_sent + sum(peer.frames_sent for peer in peers),
+            self._unknown_dropped + sum(peer.frames_dropped for peer in peers),
+            self._gone_reconnects + sum(max(0, peer.links - 1) for peer in peers),
+        )
 
     def connected(self, node: NodeId) -> bool:
         """Whether there is a connection for what we say to `node`."""
@@ -461,12 +380,6 @@ class PeerNetwork:
         return link
 
     # ---- what connections report -----------------------------------------------------------------
-
-    def take_frame(self, node: NodeId, frame: bytes) -> None:
-        """A frame has come."""
-        self.frames_received += 1
-        if self._take is not None:
-            self._take(node, frame)
 
     def _take_returned(self, node: NodeId, frame: bytes) -> None:
         if node in self._incoming:  # else it may lack the key, and the calls that it answers are repeated anyway

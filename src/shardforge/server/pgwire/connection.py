@@ -46,7 +46,7 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         sessions: Sessions,
-        registry: set[Connection],
+        registry: dict[Connection, None],
         *,
         offered_tls: ServerTls | None = None,
         tls: bool = False,
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
         if self.conversation is not None:
             self.conversation.output.attach(self.transport)
         if first:
-            self._registry.add(self)
+            self._registry[self] = None
             self._deadline = self.loop.call_later(STARTUP_SECONDS_MAX, self.abort)
             self._flow.start()
 
@@ -368,7 +368,7 @@ class Connection(asyncio.Protocol):
             self._deadline.cancel()
         if self.transport is not None:
             self.transport.close()
-        self._registry.discard(self)
+        self._registry.pop(self, None)
         if self.conversation is not None:
             session = self.conversation.session
             self.sessions.clients.pop(session, None)

@@ -200,7 +200,7 @@ class MemoryFiles(ShardFiles):
 
 
 Shelf: TypeAlias = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
-"""The shards that came out of splits on one node with replicas in memory, as they were made."""
+"""The shards of one node with replicas in memory, as they were made."""
 
 
 class DiskFiles(ShardFiles):

@@ -44,8 +44,8 @@ async def test_frames_keep_their_order_both_ways(loop: str) -> None:
         assert [await one.frames.get() for _ in range(2000)] == [(2, b"%d" % -n) for n in range(2000)]
         assert await three.frames.get() == (1, bytes(5_000_000))
         assert one.network.connected(TWO)
-        assert one.network.frames_dropped == 0
-        assert (one.network.frames_sent, two.network.frames_received) == (2001, 2000)
+        assert one.network.traffic().frames_dropped == 0
+        assert (one.network.traffic().frames_sent, two.network.frames_received) == (2001, 2000)
 
 
 async def test_a_link_is_clear_with_both_connections_and_both_ends_hear_of_a_break(loop: str) -> None:
@@ -74,7 +74,7 @@ async def test_a_frame_goes_back_on_the_connection_of_its_receiver_if_there_is_o
         one.network._incoming[TWO].transport.pause_reading()
         two.network.send_back(ONE, b"answer")
         assert await one.frames.get() == (2, b"answer")
-        assert two.network.frames_sent == one.network.frames_received == 2
+        assert two.network.traffic().frames_sent == one.network.frames_received == 2
 
 
 async def test_calls_are_answered_with_bodies_or_errors(loop: str) -> None:
@@ -162,7 +162,7 @@ async def test_a_node_that_comes_back_is_found_at_once_when_it_dials(
         assert await one.frames.get() == (2, b"I am here")
         assert await waiting == b"1:back"
         assert one.network.failure(TWO) is None
-        assert (one.network.reconnects, again.network.reconnects) == (1, 0)
+        assert (one.network.traffic().reconnects, again.network.traffic().reconnects) == (1, 0)
         await again.stop()
 
 
@@ -186,9 +186,9 @@ async def test_a_full_queue_loses_its_oldest_frames_whole(loop: str) -> None:
             one.network.send(TWO, b"%0100d" % number)
         got = [int((await two.frames.get())[1]) for _ in range(10)]
         assert got == list(range(90, 100))
-        assert one.network.frames_dropped == 90
+        assert one.network.traffic().frames_dropped == 90
         one.network.send(THREE, b"nobody")
-        assert one.network.frames_dropped == 91
+        assert one.network.traffic().frames_dropped == 91
         one.network.send(TWO, bytes(5000))
         assert await two.frames.get() == (1, bytes(5000)), "one frame always fits"
 
@@ -325,7 +325,7 @@ async def test_a_second_process_with_a_member_s_id_does_not_displace_the_one_tha
         await two.network.call(ONE, "echo", b"", 5)
         copy = await copy_of_two(one, claim=0)
         assert "another process answers as node 2" in (await failure_of(copy.network.call(ONE, "echo", b"", 5))).message
-        assert (one.network.is_clear(TWO), two.network.reconnects) == (True, 0)
+        assert (one.network.is_clear(TWO), two.network.traffic().reconnects) == (True, 0)
         await copy.stop()
 
 

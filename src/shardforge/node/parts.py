@@ -1,0 +1,219 @@
+"""The parts that a node has once it knows its id: its replicas, its place in the cluster, and its answers to operators.
+
+They are made at once, without a wait. So a call from another node finds all of them or none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Any, Final
+
+from shardforge.backup.schedule.job import backup_metrics
+from shardforge.ids import NodeId
+from shardforge.node import standby
+from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
+from shardforge.node.controller.consistency_check import VERIFY, Verification
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.controller.supervisor import Founders
+from shardforge.node.environment import Environment
+from shardforge.node.integrity import BEGIN_CHECK, POLL_CHECK, IntegrityChecks
+from shardforge.node.keyring import Keyring
+from shardforge.node.lifecycle import Lifecycle
+from shardforge.node.membership.address import AddressAnnouncer
+from shardforge.node.membership.admission import AdmissionService
+from shardforge.node.membership.identity import LocalIdentity
+from shardforge.node.membership.own_address import OwnAddress
+from shardforge.node.membership.takeover import Claimant
+from shardforge.node.memory import memory_metrics
+from shardforge.node.metrics import MetricValues, NodeMetrics
+from shardforge.node.replication_metrics import replication_metrics
+from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
+from shardforge.node.space import DiskWatch
+from shardforge.rpc.calls import Method
+from shardforge.scheduler.jobs import Runner
+from shardforge.scheduler.waiting import cancel_all, spawn
+from shardforge.server.sessions import Sessions
+from shardforge.shard.services import ShardServices
+from shardforge.shard.sharing.machine import NAME_BITS, Machine
+from shardforge.sql.execute.remote_filter.reading import read_remote_filter
+from shardforge.sql.session.instance import Instance
+from shardforge.storage.layout import NodeIdentity
+from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
+
+FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
+    *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP),
+    *(SPLIT, MERGE, MOVE, SCATTER),
+    *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
+    *standby.METHODS,
+)
+
+
+class Parts:
+    """The parts of one node, from the opening of its replicas to their closing."""
+
+    def __init__(
+        self,
+        identity: NodeIdentity,
+        local: LocalIdentity,
+        address: OwnAddress,
+        sessions: Sessions,
+        jobs: Runner,
+        environment: Environment,
+    ) -> None:
+        """Open the replicas, which is their recovery. Raises DatabaseError."""
+        self._identity = identity
+        self._local = local
+        self._address = address
+        self._sessions = sessions
+        self._environment = environment
+        self._taking_over: asyncio.Task[None] | None = None
+        self._is_killed = False
+        self._open_replicas(jobs)
+        self._make_member()
+        self._answer_operators()
+
+    def _open_replicas(self, jobs: Runner) -> None:
+        local, environment, config = self._local, self._environment, self._sessions.config
+        directory, network, blocking, clock = local.directory, local.network, local.blocking, environment.clock
+        memory = mirroring = None
+        if directory is not None and environment.siblings is not None and environment.siblings.memory is not None:
+            machine = Machine(local.id, environment.siblings.memory, environment.random.getrandbits(NAME_BITS))
+            memory = engine_memory(config)
+            mirroring = mirroring_on_disk(directory, config, memory, machine)
+        self.host = host = open_host(
+            directory,
+            config,
+            clock,
+            blocking,
+            network,
+            environment.random,
+            local.id,
+            local.first_voters if self._identity.founder else (),
+            environment.disk.shards,
+            environment.replica_options,
+            environment.on_failure,
+            memory,
+            jobs,
+        )
+        if environment.open_mirrors is not None:
+            mirroring = environment.open_mirrors(host)
+        retention_us = round(config.storage.gc_retention_sec * 1e6)
+        self.services = ShardServices(
+            host, network, self._nodes, clock, blocking, retention_us, read_remote_filter, mirroring
+        )
+        self._disk_watch = None if directory is None else DiskWatch(host, directory, blocking, clock)
+
+    def _make_member(self) -> None:
+        local, environment, address, live = self._local, self._environment, self._address, self._sessions.live
+        network, clock, founding = local.network, environment.clock, local.founding
+        self.peering = peering = environment.release(
+            self.services, local.disk, network, local.blocking, clock, address, live
+        )
+        network.cluster_version = lambda: peering.gate.version
+        if local.book is not None:
+            peering.learn(local.book)
+        self._claimant = Claimant(self.host, peering, local, clock)
+        self._announcer = AddressAnnouncer(
+            peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds
+        )
+        keyring = Keyring(local.key, peering.calls, local.keep_key, partial(environment.token, 32))
+        self.admitting = AdmissionService(
+            self._identity, live, network, address, peering, keyring, self._controller, self._instance
+        )
+        founders = Founders(founding.addresses or {local.id: address()}, founding.observers, founding.machines)
+        self.lifecycle = Lifecycle(
+            self.services, peering, self._sessions, environment, founders, keyring, network.cluster_id, local.machine
+        )
+
+    def _answer_operators(self) -> None:
+        local, host, peering, sessions = self._local, self.host, self.peering, self._sessions
+        live, clock = sessions.live, self._environment.clock
+        roles = standby.StandbyOperations(live, peering.calls, self._instance, self._environment.open_followed)
+        self.operations = operations = Operations(
+            live, self._identity, peering, clock, self.lifecycle, self._instance, roles
+        )
+        self.safety = Safety(
+            local.machine or local.id, live, peering, clock, operations.status, lambda: sessions.stopping
+        )
+        Verification(
+            host,
+            local.blocking,
+            peering.calls,
+            operations.leader_of,
+            lambda: None if sessions.instance is None else sessions.instance.workers,
+        )
+        IntegrityChecks(local.id, peering.calls, peering.gate, clock, self._instance)
+        self._metrics = NodeMetrics(host, peering, local.network, operations)
+        local.network.serve_strangers(STATUS.name, operations.status_for_stranger)
+        for method in FOR_OPERATORS:
+            local.network.open_to_operators(method.name)
+
+    def _nodes(self) -> list[NodeId]:
+        return sorted({self._local.id, *self._local.network.nodes})
+
+    def _controller(self) -> ClusterController | None:
+        return self.lifecycle.controller
+
+    def _instance(self) -> Instance | None:
+        return self._sessions.instance
+
+    # ---- running ---------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Begin to work, or to take the node's id over. Raises DatabaseError."""
+        if self._local.book is not None:
+            await self.peering.keep()
+        await self._address.find(self.peering.book)
+        if self._disk_watch is not None:
+            await self._disk_watch.start()
+        if await self._claimant.begin():
+            await self._work()
+        else:  # it may need nodes that are started after this one
+            self._taking_over = spawn(self._take_over(), name="takeover")
+
+    async def _take_over(self) -> None:
+        await self._claimant.take_over()
+        await self._work()
+
+    async def _work(self) -> None:
+        """Start the replicas and the incarnations. This process holds its id."""
+        self.host.start()
+        self.lifecycle.start()
+        self._sessions.stale_reads = self.lifecycle.stale_reads
+        if self.host.find_meta() is not None and self.host.meta.group.alone:
+            await self.lifecycle.first_incarnation()
+
+    async def dismissed(self) -> None:
+        """Return when this node has left the cluster. Raises SupersededError."""
+        if self._taking_over is not None:
+            await self._taking_over
+        await self._announcer.end()
+
+    def metrics(self) -> MetricValues:
+        """The metrics of all parts."""
+        lifecycle, incarnation = self.lifecycle, self.lifecycle.incarnation
+        return {
+            **self._metrics.read(),
+            **memory_metrics(lifecycle.budget),
+            **lifecycle.stale_reads.metrics(),
+            **({} if incarnation is None else incarnation.store.metrics()),
+            **backup_metrics(lifecycle.backup_status()),
+            **replication_metrics(incarnation),
+        }
+
+    def kill(self) -> None:
+        """Let nothing more reach the replicas' files. `stop` ends the tasks."""
+        if not self._is_killed:
+            self._is_killed = True
+            self.host.kill()
+
+    async def stop(self) -> None:
+        """End all work, and close the replicas."""
+        await cancel_all([self._taking_over])
+        await self.safety.stop()
+        if self._disk_watch is not None:
+            await self._disk_watch.stop()
+        await self.lifecycle.stop()
+        if not self._is_killed:
+            await self.host.close()
