@@ -21,7 +21,7 @@ from shardforge.cluster.members import member_key
 from shardforge.config import load
 from shardforge.ids import INFINITY, NodeId
 from shardforge.node import Node
-from shardforge.shard.calls.messages import ReadKeys
+from shardforge.shard.calls.reads import ReadKeys
 
 ANSWERER = NodeId(1)
 KEY = member_key(ANSWERER)

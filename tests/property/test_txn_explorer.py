@@ -25,8 +25,9 @@ import pytest
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.shard.calls.messages import Decided
+from shardforge.shard.calls.commits import Decided
 from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.leader import commits
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.locks.locks import LockTable
@@ -450,7 +451,7 @@ def _add_without_exclusion(self, commit):
 
 
 def orphans_are_aborted_without_asking(monkeypatch):
-    monkeypatch.setattr("shardforge.shard.leader.commits.inquire", _aborted)
+    monkeypatch.setattr(commits.inquire, "__code__", _aborted.__code__)
 
 
 async def _aborted(_leader, _call):

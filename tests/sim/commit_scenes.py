@@ -13,16 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.calls.messages import (
-    Allocate,
-    Decide,
-    Finish,
-    Inquire,
-    OnePhaseCommit,
-    Prewrite,
-    TxnCall,
-    Unlock,
-)
+from shardforge.shard.calls.commits import Decide, Finish, Inquire, OnePhaseCommit, Prewrite
+from shardforge.shard.calls.controller import Allocate
+from shardforge.shard.calls.locks import Unlock
+from shardforge.shard.calls.messages import TxnCall
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
 

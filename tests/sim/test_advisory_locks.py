@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.rpc.links import Links
-from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.sim.run import simulate
 from shardforge.sql.session.shared.advisory_client import ADVISORY, AdvisoryClient
 from shardforge.sql.session.shared.advisory_table import AdvisoryTable

@@ -16,19 +16,9 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
-from shardforge.shard.calls.messages import (
-    Close,
-    Decide,
-    Finish,
-    IntentsIn,
-    Measure,
-    Order,
-    Prewrite,
-    ReadPortion,
-    Settle,
-    Stream,
-    UndoPrewrite,
-)
+from shardforge.shard.calls.commits import Decide, Finish, Order, Prewrite, Settle, Stream, UndoPrewrite
+from shardforge.shard.calls.reads import Close, IntentsIn
+from shardforge.shard.calls.stored import Measure, ReadPortion
 from shardforge.shard.state.command import Commit, Ingest, Piece, PrepareFile
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import checking, choice, encoding, jobs, sources

@@ -9,8 +9,8 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.rpc.questions import Question
 from shardforge.server import sessions
-from shardforge.shard.calls.copy_messages import AskSnapshot
-from shardforge.shard.calls.messages import ReadKeys
+from shardforge.shard.calls.copies import AskSnapshot
+from shardforge.shard.calls.reads import ReadKeys
 from shardforge.sim.run import simulate
 from shardforge.sql.catalog.sharing import readability
 from shardforge.sql.catalog.sharing.notes import RELEASE

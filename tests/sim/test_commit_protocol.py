@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.raft.state import Raft
-from shardforge.shard.calls.messages import LockWaitPolicy
+from shardforge.shard.calls.locks import LockWaitPolicy
 from shardforge.shard.client.client import Shard
 from shardforge.shard.disk.files import MemoryFiles
 from shardforge.shard.disk.split import Division

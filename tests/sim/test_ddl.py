@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
-from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.purge import BUILDING
 from shardforge.sql.catalog.sharing import journal

@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from shardforge.shard.calls.messages import Finish, ReadChanges, VersionsIn
-from shardforge.shard.calls.watch_messages import Pull
+from shardforge.shard.calls.commits import Finish
+from shardforge.shard.calls.feeds import Pull, ReadChanges, VersionsIn
 from shardforge.shard.leader import watches
 from shardforge.shard.leader.watches import WAKE, Watch
 from shardforge.sql.catalog.keyspace import IndexSpace

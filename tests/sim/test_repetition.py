@@ -8,7 +8,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
-from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.leader.leader import lost_locks
 from shardforge.sim.driver import message
 from shardforge.sql.session.transaction.repetition import REPETITIONS_MAX

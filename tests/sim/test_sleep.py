@@ -13,7 +13,7 @@ from shardforge.node.agent import REPORT
 from shardforge.node.reports import Poll
 from shardforge.raft import sleep as rules
 from shardforge.raft.messages import MessageKind
-from shardforge.shard.calls.messages import Close
+from shardforge.shard.calls.reads import Close
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.replica.sleep import WAKES_A_TICK, Sleep

@@ -22,7 +22,7 @@ from shardforge.node.sick_watch import SickWatch
 from shardforge.rpc.calls import Calls, Method
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.calls.messages import Leave
+from shardforge.shard.calls.controller import Leave
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 

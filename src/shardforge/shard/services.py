@@ -9,7 +9,8 @@ from shardforge.ids import NodeId, TxnId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls.messages import Allocate, Join, Leave, Location, Renew, Reserve
+from shardforge.shard.calls.controller import Allocate, Join, Leave, Renew, Reserve
+from shardforge.shard.calls.messages import Location
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.host import Host
 from shardforge.shard.leader.reads import RemoteFilters

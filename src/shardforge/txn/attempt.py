@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls.messages import NO_LOCKS, Reads
+from shardforge.shard.calls.commits import Reads
+from shardforge.shard.calls.locks import NO_LOCKS
 from shardforge.shard.client.client import Shard
 from shardforge.shard.client.router import Router
 from shardforge.shard.leader.local import LOCKS_A_TURN

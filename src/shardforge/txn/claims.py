@@ -15,8 +15,8 @@ from typing import Final, TypeAlias
 
 from shardforge import limits
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls.claim_messages import LockClaims
-from shardforge.shard.calls.messages import LockWaitPolicy, MovedError
+from shardforge.shard.calls.locks import LockClaims, LockWaitPolicy
+from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.shard.locks.claims import ANY_VALUE, ClaimIndex, claim_key, claimed_value
 from shardforge.shard.locks.locks import LockStrength

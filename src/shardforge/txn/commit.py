@@ -30,24 +30,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
-from shardforge.shard.calls.messages import (
-    DONE,
-    NO_LOCKS,
-    Answer,
-    Call,
-    Check,
-    Decide,
-    Decided,
-    Describe,
-    Done,
-    Inquire,
-    MovedError,
-    OnePhaseCommit,
-    Prewrite,
-    Prewritten,
-    ReadKeys,
-)
+from shardforge.shard.calls.commits import Check, Decide, Decided, Inquire, OnePhaseCommit, Prewrite, Prewritten
+from shardforge.shard.calls.locks import NO_LOCKS
+from shardforge.shard.calls.messages import DONE, Answer, Call, Done, MovedError
+from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.calls.replies import tell
+from shardforge.shard.calls.stored import Describe
 from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
 from shardforge.shard.client.client import ShardClient, call_all
 from shardforge.shard.client.door import LocalDecision

@@ -18,7 +18,7 @@ import msgspec
 from shardforge.encoding.keys import BUCKETS, commit_key_prefix, prefix_end
 from shardforge.ids import Timestamp
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.shard.calls.messages import PairsIn
+from shardforge.shard.calls.stored import PairsIn
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage import mvcc
 from shardforge.txn.rows import Isolation, WaitPolicy

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Timestamp
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.shard.calls.locks import Wish
 from shardforge.shard.client.client import Shard
 from shardforge.shard.client.door import Door
 from shardforge.shard.locks.locks import LockStrength

@@ -16,8 +16,12 @@ from shardforge.errors import DatabaseError, QueryError, StorageError, disk_full
 from shardforge.ids import COUNTER_BITS, INFINITY, META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.calls.messages import DONE, NO_LOCKS, Describe, Done, Finish, Order, ReadKeys
+from shardforge.shard.calls.commits import Finish, Order
+from shardforge.shard.calls.locks import NO_LOCKS
+from shardforge.shard.calls.messages import DONE, Done
+from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.calls.replies import Later
+from shardforge.shard.calls.stored import Describe
 from shardforge.shard.calls.verdicts import ABORTED, Verdict, timestamp_of
 from shardforge.shard.client.client import Shard, ShardClient, ask_all, call_all
 from shardforge.shard.client.router import Router

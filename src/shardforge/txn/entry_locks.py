@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import serialization_failure
 from shardforge.ids import INFINITY
-from shardforge.shard.calls.lock_messages import PLAIN, Wish
-from shardforge.shard.calls.messages import Found, MovedError, ReadKeys
+from shardforge.shard.calls.locks import PLAIN, Wish
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Found, ReadKeys
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_in_turn, set_back, try_lock_row
 from shardforge.txn.rows import HeldLock, WaitPolicy

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, takes_long
-from shardforge.shard.calls.messages import LockSpans
+from shardforge.shard.calls.locks import LockSpans
 from shardforge.shard.client.client import ask_all
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.locks.key_spans import KeySpans

@@ -15,7 +15,7 @@ from shardforge import limits
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.waiting import settle
-from shardforge.shard.calls.messages import Scanned, ScanSpans
+from shardforge.shard.calls.reads import Scanned, ScanSpans
 from shardforge.shard.client.client import Shard
 from shardforge.shard.client.router import Router
 from shardforge.shard.sharing.copies import Copies

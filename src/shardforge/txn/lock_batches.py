@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge import limits
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls.lock_messages import PLAIN, Wish
+from shardforge.shard.calls.locks import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.conditional_locks import lock_proposed, proposal
 from shardforge.txn.entry_locks import follow_entry, remote_wish

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.ids import Timestamp
-from shardforge.shard.calls.lock_messages import Wish
-from shardforge.shard.calls.messages import LockWaitPolicy
+from shardforge.shard.calls.locks import LockWaitPolicy, Wish
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.calls.messages import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
+from shardforge.shard.calls.lone_changes import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
 from shardforge.shard.calls.replies import Awaited, Reply
 from shardforge.shard.client.client import Shard
 from shardforge.txn.commit import ask_until_answered, unknown_outcome

@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from shardforge.ids import INFINITY, Timestamp
-from shardforge.shard.calls.lock_messages import LockRun, RunLocked
-from shardforge.shard.calls.messages import Found, MovedError, ReadKeys
+from shardforge.shard.calls.locks import LockRun, RunLocked
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Found, ReadKeys
 from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.local import RUN_KEYS_MIN
 from shardforge.shard.locks.key_spans import KeySpans, bounds_of

@@ -16,7 +16,7 @@ from shardforge.ids import NodeId
 from shardforge.rpc.processes import ProcessCalls
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, Tasks, settle
-from shardforge.shard.calls.messages import Join, Leave, Renew
+from shardforge.shard.calls.controller import Join, Leave, Renew
 from shardforge.shard.client.client import UNREACHABLE_SECONDS
 from shardforge.shard.oracle.authority import LEASE_SECONDS
 from shardforge.shard.services import ShardServices

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
-from shardforge.shard.calls.messages import Done, ReadKeys
+from shardforge.shard.calls.messages import Done
+from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.replica.reader import LargeRowError

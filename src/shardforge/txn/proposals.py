@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.shard.calls.locks import Wish
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.locking import lock_in_turn, set_back, try_lock_row
 from shardforge.txn.rows import HeldLock, Locked, WaitPolicy

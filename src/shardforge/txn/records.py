@@ -14,7 +14,7 @@ from shardforge import limits
 from shardforge.ids import TxnId
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal
-from shardforge.shard.calls.messages import ForgetRecords
+from shardforge.shard.calls.commits import ForgetRecords
 from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.leader.orphans import pending_in
 

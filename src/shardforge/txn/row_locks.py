@@ -18,19 +18,23 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, NodeId, Timestamp, TxnId
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import ended
-from shardforge.shard.calls.lock_messages import PLAIN, GrantedEach, LockEach, Offered, Wish, Withdraw
-from shardforge.shard.calls.messages import (
+from shardforge.shard.calls.commits import Check
+from shardforge.shard.calls.locks import (
     NO_LOCKS,
-    Call,
-    Check,
+    PLAIN,
     Granted,
+    GrantedEach,
+    LockEach,
     LockNext,
     LockRow,
     LockWaitPolicy,
-    MovedError,
     NextLocked,
+    Offered,
     Unlock,
+    Wish,
+    Withdraw,
 )
+from shardforge.shard.calls.messages import Call, MovedError
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.client.router import Router
 from shardforge.shard.leader.local import LOCKS_A_TURN

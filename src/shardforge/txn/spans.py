@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final, cast
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
-from shardforge.shard.calls.messages import MovedError, Scanned, ScanPastDamage, ScanSpans
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Scanned, ScanPastDamage, ScanSpans
 from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.local import INTENTS_MAX
 from shardforge.shard.replica.reader import VersionReader, overlaid

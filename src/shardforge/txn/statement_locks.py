@@ -18,7 +18,7 @@ from typing import Final
 
 from shardforge import limits
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls.lock_messages import PLAIN, Wish
+from shardforge.shard.calls.locks import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.entry_locks import remote_wish
 from shardforge.txn.locking import holds, set_back, try_lock_row

@@ -25,7 +25,7 @@ from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import preemptible, yield_now, yield_point
-from shardforge.shard.calls.messages import LockWaitPolicy
+from shardforge.shard.calls.locks import LockWaitPolicy
 from shardforge.shard.leader.local import LOCKS_A_TURN
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.state.descriptor import META_START

@@ -8,7 +8,7 @@ import pytest
 
 from shardforge.rpc.peers import PeerGroup
 from shardforge.rpc.processes import ProcessCalls
-from shardforge.shard.calls.messages import Allocate, Renew
+from shardforge.shard.calls.controller import Allocate, Renew
 from shardforge.sql.catalog.sharing import journal, notes
 from shardforge.sql.catalog.sharing.notes import RELEASE, REQUEST, Notes
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED

@@ -17,7 +17,7 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.errors import DatabaseError
 from shardforge.raft.state import Raft
-from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader.leader import Leader

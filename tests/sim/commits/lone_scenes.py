@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from shardforge.shard.calls.messages import ChangeRow, FindReceipt
+from shardforge.shard.calls.lone_changes import ChangeRow, FindReceipt
 from shardforge.shard.leader.reclaim import LIVING
 from shardforge.sim.run import leftovers
 from tests.sim.commit_scenes import CLIENT, SNAPSHOT, Stage, moment, read

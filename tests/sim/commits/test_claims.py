@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.shard.calls.claim_messages import LockClaims
+from shardforge.shard.calls.locks import LockClaims
 from shardforge.shard.leader import locking, reclaim
 from shardforge.shard.locks.claims import is_claim
 from shardforge.sim.run import simulate

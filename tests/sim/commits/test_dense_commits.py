@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.calls.messages import Finish, OnePhaseCommit
+from shardforge.shard.calls.commits import Finish, OnePhaseCommit
 from shardforge.shard.leader import recovery
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.state.command import Prepare

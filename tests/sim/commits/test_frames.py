@@ -9,7 +9,9 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
-from shardforge.shard.calls.messages import Describe, Description, Finish, Found, OnePhaseCommit, ReadKeys, ScanSpans
+from shardforge.shard.calls.commits import Finish, OnePhaseCommit
+from shardforge.shard.calls.reads import Found, ReadKeys, ScanSpans
+from shardforge.shard.calls.stored import Describe, Description
 from shardforge.shard.client.client import ANSWER_SECONDS, RemoteCall, Shard, ShardClient
 from shardforge.shard.leader import reads
 from shardforge.shard.leader.inbox import Inbox

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.calls.messages import ChangeRow, FindReceipt, OnePhaseCommit
+from shardforge.shard.calls.commits import OnePhaseCommit
+from shardforge.shard.calls.lone_changes import ChangeRow, FindReceipt
 from shardforge.shard.leader import lone_changes, lone_waits
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.lone_changes import Draft, LoneChanges

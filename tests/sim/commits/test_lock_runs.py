@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.shard.calls.lock_messages import LockEach, LockRun
-from shardforge.shard.calls.messages import LockRow, ReadKeys, Unlock
+from shardforge.shard.calls.locks import LockEach, LockRow, LockRun, Unlock
+from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.leader import locking, reclaim, span_locks
 from shardforge.sql.execute.dml import update
 from tests.sim.commits.test_span_locks import LARGE, LEADER, ROWS, leader_of, play

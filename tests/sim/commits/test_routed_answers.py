@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.calls.messages import ChangeMade, QueryRows
+from shardforge.shard.calls.lone_changes import ChangeMade, QueryRows
 from shardforge.shard.transport import wire
 from shardforge.sim.network import Parcel
 from tests.sim.commit_scenes import SNAPSHOT, Stage, play

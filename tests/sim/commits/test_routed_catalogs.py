@@ -8,7 +8,10 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.calls.messages import Allocate, ChangeRow, LockRow, ReadKeys, Renew, RunQuery, ScanSpans
+from shardforge.shard.calls.controller import Allocate, Renew
+from shardforge.shard.calls.locks import LockRow
+from shardforge.shard.calls.lone_changes import ChangeRow, RunQuery
+from shardforge.shard.calls.reads import ReadKeys, ScanSpans
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.session.fastpath import choice
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange

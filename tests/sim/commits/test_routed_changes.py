@@ -12,7 +12,9 @@ from shardforge.errors import DatabaseError
 from shardforge.server.pgwire import frontend
 from shardforge.server.pgwire.backend import message
 from shardforge.server.pgwire.extended import Extended
-from shardforge.shard.calls.messages import ChangeRow, FindReceipt, LockRow, Renew
+from shardforge.shard.calls.controller import Renew
+from shardforge.shard.calls.locks import LockRow
+from shardforge.shard.calls.lone_changes import ChangeRow, FindReceipt
 from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.catalog.store import CatalogStore

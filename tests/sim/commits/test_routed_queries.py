@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-from shardforge.shard.calls.messages import Finish, Renew, RunQuery
+from shardforge.shard.calls.commits import Finish
+from shardforge.shard.calls.controller import Renew
+from shardforge.shard.calls.lone_changes import RunQuery
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.session.fastpath.routing import queries
 from shardforge.sql.session.plan_cache import confinement

@@ -8,7 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.calls.messages import Finish, LockSpans, Prewrite, Unlock
+from shardforge.shard.calls.commits import Finish, Prewrite
+from shardforge.shard.calls.locks import LockSpans, Unlock
 from shardforge.shard.leader import reclaim, recovery, span_locks
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.shard.leader.lone_changes import Draft

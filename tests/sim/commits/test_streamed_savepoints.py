@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.calls.messages import Stream
+from shardforge.shard.calls.commits import Stream
 from shardforge.shard.leader import bulk_loads, fragments
 from shardforge.txn import escalation
 from shardforge.txn.bulk import streaming

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.calls.messages import ChangeRow, Decide, OnePhaseCommit
+from shardforge.shard.calls.commits import Decide, OnePhaseCommit
+from shardforge.shard.calls.lone_changes import ChangeRow
 from tests.sim.commit_scenes import Stage, moment, play
 from tests.sim.commits.trace import Trace
 from tests.sim.scenes import Held

@@ -8,7 +8,9 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.calls.messages import Decide, Finish, Prewrite, Renew, Unlock
+from shardforge.shard.calls.commits import Decide, Finish, Prewrite
+from shardforge.shard.calls.controller import Renew
+from shardforge.shard.calls.locks import Unlock
 from shardforge.shard.leader import commits, locking, reclaim, validation
 from shardforge.sim.network import RAFT
 from shardforge.txn.attempt import Attempt

@@ -18,7 +18,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
 from shardforge.raft.messages import EntryKind
 from shardforge.rpc.calls import unpack
-from shardforge.shard.calls.messages import Allocate, Renew
+from shardforge.shard.calls.controller import Allocate, Renew
 from shardforge.shard.leader.reclaim import LOCK_RECLAIM
 from shardforge.shard.state import command
 from shardforge.shard.transport import wire

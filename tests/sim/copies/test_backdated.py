@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.shard.calls.messages import Order
+from shardforge.shard.calls.commits import Order
 from shardforge.shard.state.command import Ingest
 from shardforge.sim.clients import rows_of
 from shardforge.sim.network import RAFT

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.calls.copy_messages import ReadIndex
+from shardforge.shard.calls.copies import ReadIndex
 from shardforge.shard.copies import pending_keys
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.read_priority import PAUSE_SECONDS, STEP_PARTS

@@ -12,8 +12,10 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot
-from shardforge.shard.calls.messages import Allocate, ReadKeys, RunQuery, ScanSpans
+from shardforge.shard.calls.controller import Allocate
+from shardforge.shard.calls.copies import AskReadIndex, AskSnapshot
+from shardforge.shard.calls.lone_changes import RunQuery
+from shardforge.shard.calls.reads import ReadKeys, ScanSpans
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.machine import WRITE_BYTES

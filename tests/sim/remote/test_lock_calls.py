@@ -11,8 +11,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.server.pgwire.conversation import Conversation
-from shardforge.shard.calls.lock_messages import LockEach, Withdraw
-from shardforge.shard.calls.messages import LockRow, Unlock
+from shardforge.shard.calls.locks import LockEach, LockRow, Unlock, Withdraw
 from shardforge.shard.leader import locking
 from shardforge.txn.row_locks import RowLocks
 from tests.sim.remote.mutants import noticing

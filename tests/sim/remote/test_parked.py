@@ -11,7 +11,9 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.server.pgwire.connection import Connection
 from shardforge.server.pgwire.flow import Flow
-from shardforge.shard.calls.messages import LockRow, OnePhaseCommit, ReadKeys
+from shardforge.shard.calls.commits import OnePhaseCommit
+from shardforge.shard.calls.locks import LockRow
+from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.sql.session.fastpath.parked_rows import ParkedChange
 from shardforge.sql.session.session import Session

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.shard.calls.messages import Finish, LockRow, ReadKeys
+from shardforge.shard.calls.commits import Finish
+from shardforge.shard.calls.locks import LockRow
+from shardforge.shard.calls.reads import ReadKeys
 from tests.sim.commit_scenes import Scene, Stage, add, moment, play
 from tests.sim.scenes import Held, now
 

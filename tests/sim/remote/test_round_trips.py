@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from shardforge.shard.calls.messages import LockNext, ScanSpans
+from shardforge.shard.calls.locks import LockNext
+from shardforge.shard.calls.reads import ScanSpans
 from shardforge.shard.leader import locking, reads
 from shardforge.txn import statement_locks
 from shardforge.txn.row_locks import RowLocks

@@ -14,7 +14,8 @@ import pytest
 from shardforge.config import Config
 from shardforge.config.live import ClusterRole
 from shardforge.errors import StorageError, TransactionError
-from shardforge.shard.calls.messages import ChangeRow, OnePhaseCommit, Order, Prewrite, Stream
+from shardforge.shard.calls.commits import OnePhaseCommit, Order, Prewrite, Stream
+from shardforge.shard.calls.lone_changes import ChangeRow
 from shardforge.shard.state.command import Piece
 from shardforge.sql.bulk import choice
 from shardforge.sql.catalog.sharing import reserves

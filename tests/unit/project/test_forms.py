@@ -10,19 +10,11 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from shardforge.shard.calls import (
-    backup_messages,
-    claim_messages,
-    copy_messages,
-    lock_messages,
-    messages,
-    size_messages,
-    watch_messages,
-)
 from shardforge.shard.transport import wire
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
+from tests.inprocess import running_node
 
 PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
 ADDED_FIELDS: set[str] = set()
@@ -64,22 +56,9 @@ def test_every_added_field_of_a_descriptor_is_accounted_for() -> None:
     assert set().union(*added) == ADDED_FIELDS, "see docs/design/upgrades.md"
 
 
-def test_every_call_and_answer_stands_in_its_union() -> None:
-    kinds = {
-        one
-        for module in (
-            messages,
-            backup_messages,
-            watch_messages,
-            copy_messages,
-            lock_messages,
-            claim_messages,
-            size_messages,
-        )
-        for one in vars(module).values()
-        if hasattr(one, "__struct_config__") and isinstance(one, type)
-    }
-    assert {one for one in kinds if one.__struct_config__.tag} == {*get_args(wire.AnyCall), *get_args(wire.AnyAnswer)}
+async def test_the_calls_that_can_be_read_are_those_that_have_a_handler() -> None:
+    async with running_node() as node:
+        assert set(get_args(wire.AnyCall)) == set(node.services.leaders.handlers)
 
 
 def message(*fields: tuple[object, ...], tag: int = 1) -> object:

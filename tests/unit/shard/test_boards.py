@@ -7,7 +7,7 @@ import random
 import pytest
 
 from shardforge.ids import NodeId
-from shardforge.shard.calls.copy_messages import Lent
+from shardforge.shard.calls.copies import Lent
 from shardforge.shard.copies.boards import BOARDS, WRITING, Board, Page
 from shardforge.shard.copies.mirror import Mirror
 from shardforge.shard.state.command import Applied, encode_applied

@@ -9,7 +9,7 @@ from dataclasses import replace
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.calls.messages import Close
+from shardforge.shard.calls.reads import Close
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.orphans import Orphans

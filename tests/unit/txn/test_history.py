@@ -12,7 +12,7 @@ import pytest
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.node import Node
-from shardforge.shard.calls.messages import ReadPortion
+from shardforge.shard.calls.stored import ReadPortion
 from shardforge.shard.state.command import Collect
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine

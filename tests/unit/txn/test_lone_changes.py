@@ -13,7 +13,7 @@ from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import QueryError
 from shardforge.ids import COUNTER_BITS, is_later
-from shardforge.shard.calls.messages import DECLINED, ChangeAnswer, ChangeMade
+from shardforge.shard.calls.lone_changes import DECLINED, ChangeAnswer, ChangeMade
 from shardforge.shard.leader.lone_changes import CHANGE_BYTES_MAX, Draft
 from shardforge.shard.state.command import Outcome
 from shardforge.shard.state.descriptor import META_START

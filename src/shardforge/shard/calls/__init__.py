@@ -1,10 +1,9 @@
 """This package defines what a shard's leader can be asked, and how its answer comes back.
 
-    messages        the calls and their answers
-    lock_messages   the calls by which a statement gets locks of several kinds in one step
-    watch_messages  the call by which a change feed follows a leader's commits
-    verdicts        the outcomes of a commit
-    replies         delivers an answer to a callback
+    messages      the base classes of calls and answers
+    replies       delivers an answer to a callback
+    verdicts      the outcomes of a commit
 
-`shard/client/` makes the calls, and `shard/leader/` answers them.
+Each other module has the calls of one subject. `shard/client/` makes them, and `shard/leader/` answers them.
+A new call takes three files: its class with a free tag here, its function in a module's `HANDLERS`, and its caller.
 """

@@ -20,7 +20,8 @@ from shardforge.rpc.calls import pack, unpack
 from shardforge.rpc.refusals import decode_error
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.waiting import Signal
-from shardforge.shard.calls.messages import Answer, Call, Close, Location, Moved, MovedError, Working
+from shardforge.shard.calls.messages import Answer, Call, Location, Moved, MovedError, Working
+from shardforge.shard.calls.reads import Close
 from shardforge.shard.calls.replies import Awaited, Later, Reply
 from shardforge.shard.client.door import Door
 from shardforge.shard.client.router import Router

@@ -12,7 +12,8 @@ from typing import TypeVar
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.calls.messages import Answer, Call, Decided, Handled, Location, OnePhaseCommit
+from shardforge.shard.calls.commits import Decided, OnePhaseCommit
+from shardforge.shard.calls.messages import Answer, Call, Handled, Location
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.calls.verdicts import Verdict
 from shardforge.shard.locks.locks import LockStrength

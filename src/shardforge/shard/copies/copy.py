@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from shardforge.ids import NodeId
-from shardforge.shard.calls.copy_messages import ReadIndex
+from shardforge.shard.calls.copies import ReadIndex
 from shardforge.shard.copies.pending_keys import PendingKeys
 from shardforge.shard.replica.reader import ShardReader, VersionReader
 from shardforge.shard.replica.replica import Replica

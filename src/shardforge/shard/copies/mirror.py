@@ -16,7 +16,7 @@ from typing import Final
 from shardforge import limits
 from shardforge.ids import INFINITY, NodeId
 from shardforge.ports import Clock
-from shardforge.shard.calls.copy_messages import Lent
+from shardforge.shard.calls.copies import Lent
 from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, Board
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.copies.pending_keys import PendingKeys, has_key_in

@@ -8,7 +8,7 @@ from typing import Final
 
 from shardforge import limits
 from shardforge.scheduler.yielding import unbroken
-from shardforge.shard.calls.copy_messages import Footprints, Running
+from shardforge.shard.calls.copies import Footprints, Running
 from shardforge.shard.locks.footprint import overlaps
 from shardforge.shard.locks.pending import Pending, PendingCommit
 

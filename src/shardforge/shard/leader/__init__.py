@@ -2,11 +2,11 @@
 
 A `Leader` is one *tenure* of one replica. It begins with nothing in memory, finds the shard's intents, and asks every
 process for its locks. It ends with the Raft term, a split or a merge. Every call names the tenure, so a late message
-dies with it. `shard/calls/messages.py` lists the calls. Each is answered by a function that takes the `Leader`.
+dies with it. `shard/calls/` has the calls. A module's `HANDLERS` pairs them with the functions that answer them.
 
 A tenure, and the ways to it:
 
-    service          begins and ends the tenures of a node, and names the function for each call
+    service          begins and ends the tenures of a node
     leader           holds the memory of one tenure, admits its calls, and proposes its commands
     recovery         finds the intents and receipts of earlier tenures
     reclaim          asks every process for its locks (rule R6)

@@ -20,7 +20,9 @@ from shardforge.scheduler.chunks import Pile, sorted_keys
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import settle
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.calls.messages import DONE, Done, Granted, Order, Prewrite, Stream, UndoPrewrite
+from shardforge.shard.calls.commits import Order, Prewrite, Stream, UndoPrewrite
+from shardforge.shard.calls.locks import Granted
+from shardforge.shard.calls.messages import DONE, Done
 from shardforge.shard.leader.endings import STEP
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
@@ -270,3 +272,6 @@ async def order(leader: Leader, call: Order) -> Done:
     if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
         await asyncio.sleep(len(command.data) / rate_at(leader.machine.statistics().get("level0_files", 0)))
     return DONE
+
+
+HANDLERS: Final = [Stream.answered_by(stream), UndoPrewrite.answered_by(undo_prewrite), Order.answered_by(order)]

@@ -20,25 +20,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from shardforge.errors import DatabaseError, StorageError, TransactionError
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.calls.messages import (
-    DONE,
-    Answer,
-    Decide,
-    Decided,
-    Done,
-    Handled,
-    Inquire,
-    OnePhaseCommit,
-    Prewrite,
-    Prewritten,
-    Reads,
-    Settle,
-    TxnCall,
-)
+from shardforge.shard.calls.commits import Decide, Decided, Inquire, OnePhaseCommit, Prewrite, Prewritten, Reads, Settle
+from shardforge.shard.calls.messages import DONE, Answer, Done, Handled, TxnCall
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.client.door import LocalDecision
 from shardforge.shard.leader.allocation import Writer
@@ -360,3 +347,12 @@ async def inquire(leader: Leader, call: Inquire | Settle) -> Decided:
             raise leader.failure(outcome)
         leader.counters.locks_lost += not known.timestamp
     return known or Decided(None)
+
+
+HANDLERS: Final = [
+    OnePhaseCommit.answered_by(decide),
+    Prewrite.answered_by(prewrite),
+    Decide.answered_by(decide),
+    Inquire.answered_by(inquire),
+    Settle.answered_by(inquire),
+]

@@ -16,7 +16,8 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.calls.messages import DONE, Done, Finish, ForgetRecords, ListPending, PendingTxns
+from shardforge.shard.calls.commits import Finish, ForgetRecords, ListPending, PendingTxns
+from shardforge.shard.calls.messages import DONE, Done
 from shardforge.shard.calls.verdicts import ABORTED, Committed, Verdict, timestamp_of, verdict_of
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Holder, Leader, lost_locks
@@ -167,3 +168,10 @@ def forget_records(leader: Leader, call: ForgetRecords) -> Done:
 def _forgotten(leader: Leader, outcome: Outcome) -> None:
     if outcome is not Outcome.APPLIED:
         leader.has_strays = True
+
+
+HANDLERS: Final = [
+    Finish.answered_by(finish),
+    ListPending.answered_by(list_pending),
+    ForgetRecords.answered_by(forget_records),
+]

@@ -17,17 +17,10 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Network
 from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.waiting import settle
-from shardforge.shard.calls.lock_messages import LockEach, LockRun
-from shardforge.shard.calls.messages import (
-    Answer,
-    Call,
-    MovedError,
-    OnePhaseCommit,
-    Prewrite,
-    ReadKeys,
-    ScanSpans,
-    TxnCall,
-)
+from shardforge.shard.calls.commits import OnePhaseCommit, Prewrite
+from shardforge.shard.calls.locks import LockEach, LockRun
+from shardforge.shard.calls.messages import Answer, Call, MovedError, TxnCall
+from shardforge.shard.calls.reads import ReadKeys, ScanSpans
 from shardforge.shard.calls.replies import Later, internal_error
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.transport.peers import Peers

@@ -19,18 +19,11 @@ from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.messages import (
-    Answer,
-    Call,
-    Describe,
-    Handled,
-    Location,
-    MovedError,
-    NextLocked,
-    Renew,
-    TxnCall,
-)
+from shardforge.shard.calls.controller import Renew
+from shardforge.shard.calls.locks import NextLocked
+from shardforge.shard.calls.messages import Answer, Call, Handled, Location, MovedError, TxnCall
 from shardforge.shard.calls.replies import Later
+from shardforge.shard.calls.stored import Describe
 from shardforge.shard.client.door import Tenure
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader import fragments

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from shardforge.ids import Timestamp, TxnId
-from shardforge.shard.calls.messages import OnePhaseCommit
+from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.calls.verdicts import Verdict
 from shardforge.shard.client.door import Door, LocalDecision
 from shardforge.shard.leader.commits import Decision

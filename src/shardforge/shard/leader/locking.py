@@ -7,28 +7,26 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from shardforge.ids import INFINITY, TxnId
-from shardforge.shard.calls.claim_messages import ClaimsLocked, LockClaims
-from shardforge.shard.calls.lock_messages import (
+from shardforge.shard.calls.locks import (
     PLAIN,
-    GrantedEach,
-    LockEach,
-    LockRun,
-    Offered,
-    RunLocked,
-    Wish,
-    Withdraw,
-)
-from shardforge.shard.calls.messages import (
-    DONE,
-    Done,
+    ClaimsLocked,
     Granted,
+    GrantedEach,
+    LockClaims,
+    LockEach,
     LockNext,
     LockRow,
+    LockRun,
     LockSpans,
     LockWaitPolicy,
     NextLocked,
+    Offered,
+    RunLocked,
     Unlock,
+    Wish,
+    Withdraw,
 )
+from shardforge.shard.calls.messages import DONE, Done
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
 from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way, widen_spans
@@ -322,3 +320,15 @@ def withdraw(leader: Leader, call: Withdraw) -> Done:
         for key, before in holder.named[1].items():
             leader.give_back(holder, key, before)
     return unlock(leader, call)
+
+
+HANDLERS: Final = [
+    LockRow.answered_by(lock_row),
+    LockEach.answered_by(lock_each),
+    LockRun.answered_by(lock_run),
+    LockClaims.answered_by(lock_claims),
+    LockNext.answered_by(lock_next),
+    LockSpans.answered_by(lock_spans),
+    Unlock.answered_by(unlock),
+    Withdraw.answered_by(withdraw),
+]

@@ -19,16 +19,15 @@ from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.fast_paths import failures
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import DeclinedError, run_or_decline
-from shardforge.shard.calls.messages import (
+from shardforge.shard.calls.lone_changes import (
     DECLINED,
     ChangeAnswer,
     ChangeDeclined,
     ChangeMade,
     ChangeRow,
     FindReceipt,
-    Handled,
-    MovedError,
 )
+from shardforge.shard.calls.messages import Handled, MovedError
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.garbage import note_superseded
@@ -342,3 +341,6 @@ async def find_receipt(leader: Leader, call: ChangeRow | FindReceipt) -> ChangeA
     if call.txn not in leader.receipts.answers and not leader.receipts.whole:
         raise StorageError(f"the receipts of shard {leader.replica.id} cannot be read", "XX001")
     return leader.receipts.answers.setdefault(call.txn, DECLINED)
+
+
+HANDLERS: Final = [ChangeRow.answered_by(change_row), FindReceipt.answered_by(find_receipt)]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
-from shardforge.shard.calls.messages import DECLINED, ChangeDeclined
+from shardforge.shard.calls.lone_changes import DECLINED, ChangeDeclined
 from shardforge.shard.leader.span_locks import SpansChangedError
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.locks.pending import PendingCommit

@@ -17,7 +17,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import INFINITY, Bounds, TxnId, incarnation_of
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.calls.messages import ForgetRecords, ListPending, Settle
+from shardforge.shard.calls.commits import ForgetRecords, ListPending, Settle
 from shardforge.shard.calls.verdicts import ABORTED, verdict_of
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.leader.endings import finish_slowly, forget_records

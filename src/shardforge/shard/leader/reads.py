@@ -27,35 +27,24 @@ from shardforge.scheduler.yielding import (
     yield_now,
     yield_point,
 )
-from shardforge.shard.calls.copy_messages import AskReadIndex, ReadIndex
-from shardforge.shard.calls.messages import (
-    DECLINED,
-    Changed,
-    ChangeDeclined,
+from shardforge.shard.calls.copies import AskReadIndex, ReadIndex
+from shardforge.shard.calls.feeds import Changed, ReadChanges, Versions, VersionsIn
+from shardforge.shard.calls.lone_changes import DECLINED, ChangeDeclined, QueryRows, RunQuery
+from shardforge.shard.calls.reads import (
     Close,
     ClosedAt,
-    Describe,
-    Description,
     Found,
     Intents,
     IntentsIn,
     IntentsOn,
-    Landmarks,
-    LandmarksIn,
-    Pairs,
-    PairsIn,
-    QueryRows,
-    ReadChanges,
     ReadKeys,
-    RunQuery,
     Salvaged,
     Scanned,
     ScanPastDamage,
     ScanSpans,
-    Versions,
-    VersionsIn,
+    Sieve,
 )
-from shardforge.shard.calls.sieve import Sieve
+from shardforge.shard.calls.stored import Describe, Description, Landmarks, LandmarksIn, Pairs, PairsIn
 from shardforge.shard.copies.pending_keys import running
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid, too_old
@@ -490,3 +479,20 @@ async def close(leader: Leader, call: Close) -> ClosedAt:
 def describe(leader: Leader, _call: Describe) -> Description:
     """Give the shard's members and size, and how far its garbage is collected."""
     return Description(leader.replica.group.members, leader.machine.size_bytes, leader.machine.ledger.collected)
+
+
+HANDLERS: Final = [
+    ReadKeys.answered_by(read_keys),
+    ScanSpans.answered_by(scan_spans),
+    AskReadIndex.answered_by(read_index),
+    RunQuery.answered_by(run_query),
+    ScanPastDamage.answered_by(scan_past_damage),
+    IntentsIn.answered_by(intents_in),
+    IntentsOn.answered_by(intents_on),
+    VersionsIn.answered_by(versions_in),
+    ReadChanges.answered_by(read_changes),
+    LandmarksIn.answered_by(landmarks_in),
+    PairsIn.answered_by(pairs_in),
+    Close.answered_by(close),
+    Describe.answered_by(describe),
+]

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from shardforge.ids import Timestamp, TxnId, incarnation_of, is_later
-from shardforge.shard.calls.messages import ChangeAnswer, ChangeMade
+from shardforge.shard.calls.lone_changes import ChangeAnswer, ChangeMade
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 

@@ -10,12 +10,8 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks, settle
-from shardforge.shard.calls import lock_messages, messages
-from shardforge.shard.calls.backup_messages import ReadChangedPortion
-from shardforge.shard.calls.claim_messages import LockClaims
-from shardforge.shard.calls.copy_messages import AskReadIndex
+from shardforge.shard.calls.lone_changes import DECLINED
 from shardforge.shard.calls.messages import Handler
-from shardforge.shard.calls.size_messages import AskTally
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.leader import bulk_loads, commits, endings, locking, lone_changes, reads, stored, validation
@@ -39,8 +35,8 @@ class SqlHooks:
     def __init__(self, remote_filters: reads.RemoteFilters) -> None:
         self.remote_filters = remote_filters
         self.next_key: locking.NextKey = lambda _: None
-        self.compute: lone_changes.Compute = lambda _change, _draft: messages.DECLINED
-        self.query: reads.Query = lambda _query: messages.DECLINED
+        self.compute: lone_changes.Compute = lambda _change, _draft: DECLINED
+        self.query: reads.Query = lambda _query: DECLINED
 
 
 class TenureCounters:
@@ -93,47 +89,8 @@ class Leaders:
         self._members: dict[int, NodeId] = {}
         self._stopped = False
         self.handlers: dict[type, Handler[Leader]] = {}
-        self.handle(
-            messages.ReadKeys.answered_by(reads.read_keys),
-            messages.ScanSpans.answered_by(reads.scan_spans),
-            AskReadIndex.answered_by(reads.read_index),
-            messages.RunQuery.answered_by(reads.run_query),
-            messages.ScanPastDamage.answered_by(reads.scan_past_damage),
-            messages.IntentsIn.answered_by(reads.intents_in),
-            messages.IntentsOn.answered_by(reads.intents_on),
-            messages.VersionsIn.answered_by(reads.versions_in),
-            messages.ReadChanges.answered_by(reads.read_changes),
-            messages.LandmarksIn.answered_by(reads.landmarks_in),
-            messages.PairsIn.answered_by(reads.pairs_in),
-            messages.Close.answered_by(reads.close),
-            messages.Describe.answered_by(reads.describe),
-            messages.LockRow.answered_by(locking.lock_row),
-            lock_messages.LockEach.answered_by(locking.lock_each),
-            lock_messages.LockRun.answered_by(locking.lock_run),
-            LockClaims.answered_by(locking.lock_claims),
-            messages.LockNext.answered_by(locking.lock_next),
-            messages.LockSpans.answered_by(locking.lock_spans),
-            messages.Unlock.answered_by(locking.unlock),
-            lock_messages.Withdraw.answered_by(locking.withdraw),
-            messages.OnePhaseCommit.answered_by(commits.decide),
-            messages.Prewrite.answered_by(commits.prewrite),
-            messages.Check.answered_by(validation.check),
-            messages.Decide.answered_by(commits.decide),
-            messages.Inquire.answered_by(commits.inquire),
-            messages.Settle.answered_by(commits.inquire),
-            messages.Finish.answered_by(endings.finish),
-            messages.ListPending.answered_by(endings.list_pending),
-            messages.ForgetRecords.answered_by(endings.forget_records),
-            messages.ChangeRow.answered_by(lone_changes.change_row),
-            messages.FindReceipt.answered_by(lone_changes.find_receipt),
-            messages.Stream.answered_by(bulk_loads.stream),
-            messages.UndoPrewrite.answered_by(bulk_loads.undo_prewrite),
-            messages.Order.answered_by(bulk_loads.order),
-            messages.ReadPortion.answered_by(stored.read_portion),
-            ReadChangedPortion.answered_by(stored.read_changed_portion),
-            messages.Measure.answered_by(stored.measure),
-            AskTally.answered_by(stored.tally),
-        )
+        self.handle(*reads.HANDLERS, *stored.HANDLERS, *locking.HANDLERS, *lone_changes.HANDLERS)
+        self.handle(*commits.HANDLERS, *validation.HANDLERS, *endings.HANDLERS, *bulk_loads.HANDLERS)
         self.host.listen(self._on_change)
         self.host.turns.is_alone = client.is_alone
         oracle.listeners.append(self._on_roster)

@@ -7,9 +7,7 @@ from typing import Final
 
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import on_thread, run_preemptible, yield_point
-from shardforge.shard.calls.backup_messages import ReadChangedPortion
-from shardforge.shard.calls.messages import Measure, Measured, Portion, ReadPortion
-from shardforge.shard.calls.size_messages import AskTally, Tallied
+from shardforge.shard.calls.stored import AskTally, Measure, Measured, Portion, ReadChangedPortion, ReadPortion, Tallied
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
@@ -76,3 +74,11 @@ async def measure(leader: Leader, call: Measure) -> Measured:
     )
     leader.check()
     return Measured(amount)
+
+
+HANDLERS: Final = [
+    ReadPortion.answered_by(read_portion),
+    ReadChangedPortion.answered_by(read_changed_portion),
+    Measure.answered_by(measure),
+    AskTally.answered_by(tally),
+]

@@ -12,7 +12,8 @@ from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
-from shardforge.shard.calls.messages import DONE, Check, Done, Handled, Reads
+from shardforge.shard.calls.commits import Check, Reads
+from shardforge.shard.calls.messages import DONE, Done, Handled
 from shardforge.shard.leader.leader import Leader, lost_locks
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.reader import ShardReader
@@ -114,3 +115,6 @@ def _dependency_failure() -> TransactionError:
         "40001",
         hint="The transaction might succeed if retried.",
     )
+
+
+HANDLERS: Final = [Check.answered_by(check)]

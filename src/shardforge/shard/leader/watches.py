@@ -19,7 +19,7 @@ from shardforge.ids import NodeId, Timestamp
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import free_later
-from shardforge.shard.calls.watch_messages import Pull, Pulled
+from shardforge.shard.calls.feeds import Pull, Pulled
 from shardforge.shard.client.door import Door
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders

@@ -19,7 +19,8 @@ from shardforge.ids import INCARNATIONS_MAX, NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, settle
-from shardforge.shard.calls.messages import Allocate, Join, Leave, MovedError, News, Renew, Reserve
+from shardforge.shard.calls.controller import Allocate, Join, Leave, News, Renew, Reserve
+from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.host.host import Host
 from shardforge.shard.host.lease import Lease
 from shardforge.shard.oracle.cluster_time import JUMP_US, ClusterTime

@@ -14,7 +14,8 @@ from typing import Final, cast
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls.messages import Allocate, Call, Leave, MovedError, News, Reserve
+from shardforge.shard.calls.controller import Allocate, Leave, News, Reserve
+from shardforge.shard.calls.messages import Call, MovedError
 from shardforge.shard.calls.replies import Awaited, Later, Reply, tell
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.oracle.authority import Authority

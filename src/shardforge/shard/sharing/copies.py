@@ -7,7 +7,7 @@ from typing import Final
 from shardforge.ids import Timestamp
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, SnapshotTime
+from shardforge.shard.calls.copies import AskReadIndex, AskSnapshot, SnapshotTime
 from shardforge.shard.calls.messages import Done
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.client.client import Shard

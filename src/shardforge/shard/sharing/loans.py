@@ -14,7 +14,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import unbroken
-from shardforge.shard.calls.copy_messages import Lent
+from shardforge.shard.calls.copies import Lent
 from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, Board, Page
 from shardforge.shard.copies.pending_keys import listed_keys, running
 from shardforge.shard.leader.leader import Leader

@@ -15,7 +15,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls.messages import Describe
+from shardforge.shard.calls.stored import Describe
 from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.copies.mirror import LeaderMirror, Mirror
 from shardforge.shard.oracle.client import Oracle

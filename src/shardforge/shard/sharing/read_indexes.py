@@ -13,7 +13,7 @@ from shardforge.ids import ShardId, Timestamp
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Signal, Tasks
-from shardforge.shard.calls.copy_messages import AskReadIndex, ReadIndex
+from shardforge.shard.calls.copies import AskReadIndex, ReadIndex
 from shardforge.shard.calls.messages import DONE, Done
 from shardforge.shard.calls.replies import Later, Reply
 from shardforge.shard.client.client import Shard, ShardClient

@@ -17,7 +17,7 @@ from shardforge.ids import NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.waiting import settle
-from shardforge.shard.calls.copy_messages import AskSnapshot, CopyName, SnapshotTime
+from shardforge.shard.calls.copies import AskSnapshot, CopyName, SnapshotTime
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.calls.replies import Later, Reply
 from shardforge.shard.client.client import Shard, ShardClient

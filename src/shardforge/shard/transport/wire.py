@@ -1,22 +1,19 @@
-"""Frames, calls to leaders and their answers as bytes. Only the kinds in these unions can be read."""
+"""Frames, calls to leaders and their answers as bytes."""
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Sequence
-from typing import Final, Generic, TypeAlias, TypeVar
+from functools import reduce
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from shardforge.errors import NetworkError
 from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
-from shardforge.shard.calls import messages as m
-from shardforge.shard.calls.backup_messages import ReadChangedPortion
-from shardforge.shard.calls.claim_messages import ClaimsLocked, LockClaims
-from shardforge.shard.calls.copy_messages import AskReadIndex, AskSnapshot, ReadIndex, SnapshotTime
-from shardforge.shard.calls.lock_messages import GrantedEach, LockEach, LockRun, RunLocked, Withdraw
-from shardforge.shard.calls.size_messages import AskTally, Tallied
-from shardforge.shard.calls.watch_messages import Pull, Pulled
+from shardforge.shard.calls import commits, controller, copies, feeds, locks, lone_changes, messages, reads, stored
+from shardforge.shard.calls.messages import Answer, Call, Moved, Working
 
 T = TypeVar("T")
 C = TypeVar("C")
@@ -25,29 +22,23 @@ R = TypeVar("R")
 METHOD: Final = "shard"
 """The name of the network's method for a single call that does not go in a frame."""
 
-AnyCall: TypeAlias = (
-    m.ReadKeys | m.ScanSpans | m.ScanPastDamage | m.IntentsIn | m.IntentsOn | m.VersionsIn | m.ReadChanges
-    | m.LandmarksIn | m.PairsIn | m.ReadPortion | ReadChangedPortion | m.Measure | m.Close | m.Describe
-    | m.LockRow | LockEach | LockRun | LockClaims | m.LockNext | m.LockSpans | m.Unlock | Withdraw
-    | m.OnePhaseCommit | m.Prewrite | m.Check | m.Decide | m.Finish | m.Inquire | m.Settle
-    | m.ListPending | m.ForgetRecords | m.ChangeRow | m.FindReceipt | m.RunQuery
-    | m.Stream | m.UndoPrewrite | m.Order | Pull | AskReadIndex | AskSnapshot | AskTally
-    | m.Allocate | m.Reserve | m.Join | m.Renew | m.Leave
-)  # fmt: skip
-AnyAnswer: TypeAlias = (
-    m.Done | m.Moved | m.Working
-    | m.Found | m.Scanned | m.Salvaged | m.Intents | m.Versions | m.Changed | m.Landmarks | m.Pairs
-    | m.Portion | m.Measured | m.ClosedAt | m.Description
-    | m.Granted | GrantedEach | RunLocked | ClaimsLocked | m.NextLocked | m.Prewritten | m.Decided | m.PendingTxns
-    | m.ChangeMade | m.ChangeDeclined | m.QueryRows
-    | Pulled | m.News | ReadIndex | SnapshotTime | Tallied
-)  # fmt: skip
 
-Envelope: TypeAlias = tuple[ShardId, int, int, bool, m.Call[m.Answer] | None]
+def _union_of(base: type[msgspec.Struct]) -> Any:
+    """The union of all calls, or of all answers. msgspec refuses it if two kinds have the same tag."""
+    subjects = (messages, reads, stored, feeds, locks, commits, lone_changes, copies, controller)
+    kinds = [one for subject in subjects for one in vars(subject).values() if isinstance(one, type)]
+    return reduce(operator.or_, [one for one in kinds if issubclass(one, base) and one.__struct_config__.tag])
+
+
+AnyCall: Any = _union_of(Call)
+AnyAnswer: Any = _union_of(Answer)
+
+Envelope: TypeAlias = tuple[ShardId, int, int, bool, Call[Answer] | None]
 """The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
 _Envelope: TypeAlias = tuple[ShardId, int, int, bool, AnyCall | None]
-Returned: TypeAlias = tuple[int, AnyAnswer | bytes | None]
+Returned: TypeAlias = tuple[int, Answer | bytes | None]
 """A call's number, and its answer or its encoded refusal. None asks for the call again."""
+_Returned: TypeAlias = tuple[int, AnyAnswer | bytes | None]
 Addressed: TypeAlias = tuple[ShardId, Message]
 
 
@@ -60,13 +51,13 @@ class Frame(msgspec.Struct, Generic[C, R], frozen=True):
     answers: Sequence[R] = ()
 
 
-_FRAMES: Final = msgspec.msgpack.Decoder(Frame[_Envelope, Returned] | list[Addressed])
+_FRAMES: Final = msgspec.msgpack.Decoder(Frame[_Envelope, _Returned] | list[Addressed])
 CALLS: Final[msgspec.msgpack.Decoder[Envelope]] = msgspec.msgpack.Decoder(_Envelope)
-ANSWERS: Final[msgspec.msgpack.Decoder[m.Answer]] = msgspec.msgpack.Decoder(AnyAnswer)
+ANSWERS: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(AnyAnswer)
 encode: Final = msgspec.msgpack.Encoder().encode
 
-MOVED: Final = encode(m.Moved())
-WORKING: Final = encode(m.Working())
+MOVED: Final = encode(Moved())
+WORKING: Final = encode(Working())
 
 
 def decoder_of(kind: type[T]) -> msgspec.msgpack.Decoder[T]:

@@ -7,8 +7,7 @@ from operator import add
 
 from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.calls.messages import Measure
-from shardforge.shard.calls.size_messages import AskTally
+from shardforge.shard.calls.stored import AskTally, Measure
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.client.router import R, Router
 from shardforge.shard.leader.stored import stored_amount, stored_tally

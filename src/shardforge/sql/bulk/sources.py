@@ -18,7 +18,9 @@ from shardforge import limits
 from shardforge.encoding.accounts import account_of
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Bounds, Timestamp
-from shardforge.shard.calls.messages import Close, MovedError, Portion, ReadPortion
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Close
+from shardforge.shard.calls.stored import Portion, ReadPortion
 from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy

@@ -6,7 +6,7 @@ with these keys cannot overlook it.
 
 from __future__ import annotations
 
-from shardforge.shard.calls.messages import LandmarksIn
+from shardforge.shard.calls.stored import LandmarksIn
 from shardforge.shard.client.client import ShardClient
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace

@@ -25,7 +25,8 @@ from typing import Final, TypeVar
 from shardforge.errors import ConsensusError
 from shardforge.ids import Bounds, Timestamp, TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.calls.messages import NO_LOCKS, Prewrite
+from shardforge.shard.calls.commits import Prewrite
+from shardforge.shard.calls.locks import NO_LOCKS
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.state.command import Commit, Ingest, KeyValue
 from shardforge.shard.state.weights import chunks

@@ -25,7 +25,7 @@ from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.messages import UndoPrewrite
+from shardforge.shard.calls.commits import UndoPrewrite
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.shard.state.command import PrepareFile, file_name

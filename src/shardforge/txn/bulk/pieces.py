@@ -10,7 +10,7 @@ from shardforge import limits
 from shardforge.errors import TransactionError
 from shardforge.ids import TxnId
 from shardforge.ports import Blocking
-from shardforge.shard.calls.messages import Order
+from shardforge.shard.calls.commits import Order
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.state.command import Command, Piece
 from shardforge.storage.files import off_loop

@@ -19,7 +19,10 @@ from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, takes_long
-from shardforge.shard.calls.messages import NO_LOCKS, Intents, IntentsIn, IntentsOn, MovedError, Stream
+from shardforge.shard.calls.commits import Stream
+from shardforge.shard.calls.locks import NO_LOCKS
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Intents, IntentsIn, IntentsOn
 from shardforge.shard.client.client import Shard, ShardClient, ask_all
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.state.command import KeyValue

@@ -17,8 +17,8 @@ from typing import Final, Protocol
 from shardforge import limits
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.messages import Close, Versions, VersionsIn
-from shardforge.shard.calls.watch_messages import Pull, Pulled
+from shardforge.shard.calls.feeds import Pull, Pulled, Versions, VersionsIn
+from shardforge.shard.calls.reads import Close
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator

@@ -22,7 +22,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.waiting import Signal
 from shardforge.scheduler.yielding import each, run_preemptible, yield_now
-from shardforge.shard.calls.messages import ReadChanges
+from shardforge.shard.calls.feeds import ReadChanges
 from shardforge.shard.client.client import Shard, ShardClient, ask_all
 from shardforge.shard.leader.watches import Hint
 from shardforge.storage.spill import Spill

@@ -17,8 +17,9 @@ from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.backup_messages import ReadChangedPortion
-from shardforge.shard.calls.messages import Close, Describe, MovedError, Portion, ReadPortion
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Close
+from shardforge.shard.calls.stored import Describe, Portion, ReadChangedPortion, ReadPortion
 from shardforge.shard.client.client import Shard
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.storage import mvcc

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from shardforge.ids import ShardId, Timestamp
-from shardforge.shard.calls.messages import Close
+from shardforge.shard.calls.reads import Close
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.timeline.timeline import Timeline

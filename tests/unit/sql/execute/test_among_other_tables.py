@@ -8,7 +8,7 @@ import pytest
 
 from shardforge.encoding.keys import colocated_prefix
 from shardforge.ids import Timestamp
-from shardforge.shard.calls.messages import ScanSpans
+from shardforge.shard.calls.reads import ScanSpans
 from shardforge.sql.bulk.stretches import stretches_of
 from shardforge.sql.catalog.keyspace import IndexSpace, onward_function, owner_function
 from shardforge.sql.execute.remote_filter import terms

@@ -12,7 +12,7 @@ import pytest
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import Timestamp
-from shardforge.shard.calls.messages import ScanSpans
+from shardforge.shard.calls.reads import ScanSpans
 from shardforge.shard.leader import reads
 from shardforge.shard.leader.reads import RemoteFilters
 from shardforge.sql.execute.remote_filter import terms

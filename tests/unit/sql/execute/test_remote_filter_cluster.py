@@ -12,7 +12,8 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.ids import ShardId
-from shardforge.shard.calls.messages import Answer, Call, Scanned
+from shardforge.shard.calls.messages import Answer, Call
+from shardforge.shard.calls.reads import Scanned
 from shardforge.shard.client.client import Shard
 from shardforge.shard.leader.orphans import pending_in
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from shardforge import limits
 from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.scheduler.waiting import cancel_all
-from shardforge.shard.calls.messages import Close
+from shardforge.shard.calls.reads import Close
 from shardforge.sql.bulk.adder import Adder, DuplicateKeyError, Ingest
 from shardforge.sql.bulk.amounts import by_shard
 from shardforge.sql.bulk.choice import SERIES_ROWS, Kind

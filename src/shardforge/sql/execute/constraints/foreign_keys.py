@@ -14,7 +14,7 @@ from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.shard.calls.locks import Wish
 from shardforge.sql.execute.constraints.details import about_key, current_viewer
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys

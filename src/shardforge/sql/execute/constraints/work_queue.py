@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.scheduler.yielding import yield_point
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.shard.calls.locks import Wish
 from shardforge.sql.execute.host import HasCatalog
 from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Section, Spool
 from shardforge.sql.execute.spilling.spools import Spools

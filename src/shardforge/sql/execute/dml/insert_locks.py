@@ -15,7 +15,7 @@ from typing import Any
 from shardforge.encoding.keys import range_prefix
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, takes_long
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.shard.calls.locks import Wish
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.sharing.sequence_service import SerialKey

@@ -12,7 +12,7 @@ from itertools import dropwhile
 from typing import NamedTuple, TypeAlias
 
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls.lock_messages import PLAIN
+from shardforge.shard.calls.locks import PLAIN
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.shard.calls.lock_messages import PLAIN
+from shardforge.shard.calls.locks import PLAIN
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.instead import ThroughTriggers
 from shardforge.sql.execute.dml.key_locks import note_first_locks

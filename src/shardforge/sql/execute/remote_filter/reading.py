@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.scheduler import fast_paths
-from shardforge.shard.calls.sieve import Sieve
+from shardforge.shard.calls.reads import Sieve
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.keyspace import onward_function, owner_function

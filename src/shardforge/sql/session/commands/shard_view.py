@@ -12,7 +12,7 @@ from typing import Any
 from shardforge.encoding.keys import prefix_end, without_values
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
-from shardforge.shard.calls.messages import Describe, Description
+from shardforge.shard.calls.stored import Describe, Description
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import ShardDescriptor

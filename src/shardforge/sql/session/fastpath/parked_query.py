@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
-from shardforge.shard.calls.copy_messages import SnapshotTime
+from shardforge.shard.calls.copies import SnapshotTime
 from shardforge.shard.calls.messages import Done
 from shardforge.shard.client.client import Shard
 from shardforge.sql.execute import ExecContext

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
-from shardforge.shard.calls.messages import Found, Granted, MovedError, ReadKeys
+from shardforge.shard.calls.locks import Granted
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.calls.reads import Found, ReadKeys
 from shardforge.shard.calls.replies import Awaited
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import MissingRow

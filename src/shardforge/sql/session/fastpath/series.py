@@ -11,7 +11,7 @@ from typing import Any
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
-from shardforge.shard.calls.lock_messages import Wish
+from shardforge.shard.calls.locks import Wish
 from shardforge.sql.session.fastpath.choice import try_begin_in_transaction
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.transaction.control import TransactionControl

@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from shardforge.encoding.keys import is_colocated
 from shardforge.errors import DatabaseError
-from shardforge.shard.calls.messages import ChangeDeclined, MovedError, QueryRows, RunQuery
+from shardforge.shard.calls.lone_changes import ChangeDeclined, QueryRows, RunQuery
+from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.fastpath.parameters import Parameters

@@ -11,7 +11,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import DeclinedError, run_preemptible
-from shardforge.shard.calls.messages import ChangeDeclined, QueryRows
+from shardforge.shard.calls.lone_changes import ChangeDeclined, QueryRows
 from shardforge.shard.leader.local import Draft
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext, Executable

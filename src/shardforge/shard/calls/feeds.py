@@ -1,4 +1,4 @@
-"""The call by which a change feed follows a leader's commits, and its answer."""
+"""The calls by which a change feed follows a leader's commits, and catches up with earlier ones."""
 
 from __future__ import annotations
 
@@ -41,3 +41,32 @@ class Pulled(Answer, frozen=True, tag=140):
     """No further hint will be at or below it."""
     pending: Sequence[bytes] | None
     """The keys of the commits that were not waited for, or None if there are too many."""
+
+
+class VersionsIn(Call["Versions"], frozen=True, tag=4):
+    """Asks for the applied versions of a span with timestamps in (since, until]."""
+
+    start: bytes
+    end: bytes
+    since: Timestamp
+    until: Timestamp
+    count_max: int = 2000
+
+
+class Versions(Answer, frozen=True, tag=106):
+    """The key and timestamp of each, and the key from which there may be more; empty at the end."""
+
+    found: Sequence[tuple[bytes, Timestamp]]
+    resume: bytes
+
+
+class ReadChanges(Call["Changed"], frozen=True, tag=41):
+    """Asks for the value of each key before and after its commit at a timestamp."""
+
+    commits: Sequence[tuple[Timestamp, bytes]]
+
+
+class Changed(Answer, frozen=True, tag=141):
+    """The values of the first keys, at least of one."""
+
+    values: Sequence[tuple[bytes | None, bytes | None]]
