@@ -17,9 +17,9 @@ from shardforge.sql.bulk.workers import IDLE_SECONDS, Workers
 Kind: TypeAlias = Literal["copy", "index", "rewrite", "check", "columns", "digest", "backup", "restore"]
 
 # The node does a job of each of these sizes in about the time that a worker needs to start.
-COPY_BYTES: Final = limits.declare(__name__, "COPY_BYTES", 1 << 20, small=50)
-DDL_ROWS: Final = limits.declare(__name__, "DDL_ROWS", 20_000, small=3)
-COLUMNS_ROWS: Final = limits.declare(__name__, "COLUMNS_ROWS", 50_000, small=3)
+COPY_BYTES: Final = limits.declare(__name__, "COPY_BYTES", 1 << 20, small=20)
+DDL_ROWS: Final = limits.declare(__name__, "DDL_ROWS", 20_000, small=1)
+COLUMNS_ROWS: Final = limits.declare(__name__, "COLUMNS_ROWS", 50_000, small=1)
 DIGEST_BYTES: Final = limits.declare(__name__, "DIGEST_BYTES", 4 << 20, small=512)
 BACKUP_BYTES: Final = limits.declare(__name__, "BACKUP_BYTES", 2 << 20, small=512)
 

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 import threading
 from collections import Counter
 from collections.abc import Callable
+from io import BytesIO
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from shardforge.errors import StorageError
 from shardforge.scheduler.budget import Budget
 from shardforge.sql.bulk.choice import Chooser
-from shardforge.sql.bulk.workers import InPlace, Launcher, Workers, call_worker
+from shardforge.sql.bulk.workers import InPlace, Launcher, Workers, _read, call_worker
 
 
 class Threads:
@@ -81,3 +85,25 @@ def test_a_job_in_place_is_closed_only_after_the_call_that_is_under_way() -> Non
     worker.job = Job()
     call_worker(worker, "step")
     assert events == ["stepped", "closed"]
+
+
+async def test_a_worker_that_has_died_between_two_jobs_is_replaced(tmp_path: Path) -> None:
+    workers = pool(tmp_path)
+    await (await workers.take()).close()
+    next(iter(workers._idle)).stop()
+    async with await workers.take() as work:
+        await work.call("warm")
+
+
+def test_half_an_answer_is_a_death() -> None:
+    assert _read(BytesIO(b"\x09\0\0\0+half")) == b""
+
+
+@pytest.mark.parametrize(("number", "sqlstate"), [(errno.EIO, "58030"), (errno.EDQUOT, "53100")])
+def test_a_failing_disk_is_no_bug_of_the_worker(number: int, sqlstate: str) -> None:
+    """A backup goes on by rows then, while a bug would end it."""
+    worker = InPlace()
+    worker.job = Mock(page=Mock(side_effect=OSError(number, "refused")))
+    with pytest.raises(StorageError) as raised:
+        call_worker(worker, "page")
+    assert raised.value.sqlstate == sqlstate

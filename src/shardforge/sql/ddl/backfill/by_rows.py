@@ -21,7 +21,7 @@ from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table
-from shardforge.sql.catalog.keyspace import IndexSpace, guard_of
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -195,7 +195,12 @@ async def _write_entries(ddl: Ddl, table: Table, index: Index, writer: BulkWrite
                             await writer.flush()
             await writer.verify()
     except DuplicateKeyError as error:
-        raise await _found_twice(ddl, table, entries, error) from None
+        transaction = _newest(ddl)
+        row_key = error.row_key or (error.key and await transaction.get(error.key)) or b""
+        if stored := row_key and await transaction.get(row_key):  # a worker has named the row, so none is searched
+            raise duplicate(ddl, table, index, entries.values(row_codec(table).decode(stored), context)) from None
+        await _refuse_duplicates(ddl, table, entries)
+        raise AssertionError("the duplicate's rows are in the table, which is locked") from None
 
 
 def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
@@ -206,42 +211,24 @@ def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
 
 async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
     """23505 when two rows have the same key in an index whose entries do not tell."""
-    if await are_distinct(ddl, table, index):
-        return
-    keys = index_writer(ddl, table, index)
-    encode = IndexSpace(table, guard_of(index)).unique_key
-    context = ddl.ctx.execution
+    if not await are_distinct(ddl, table, index):
+        await _refuse_duplicates(ddl, table, index_writer(ddl, table, replace(index, unique=True)))
+
+
+async def _refuse_duplicates(ddl: Ddl, table: Table, entries: IndexWriter) -> None:
+    """Raise 23505 for the first of two rows with one entry. As in PostgreSQL, errors of expressions come first."""
+    context, twice = ddl.ctx.execution, b""
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:
-            values = keys.values(row, context)
-            if None in values and not index.nulls_not_distinct:
-                continue
-            key = encode(values, keys.shard(row))
-            if key in seen:
-                raise duplicate(ddl, table, index, values)
-            seen.add(key)
-
-
-async def _found_twice(ddl: Ddl, table: Table, entries: IndexWriter, error: DuplicateKeyError) -> QueryError:
-    """The error for two rows with the same entry. To show its values, one is read, or both are looked for again."""
-    context = ddl.ctx.execution
-    if error.key:
-        transaction = _newest(ddl)
-        row_key = error.row_key or await transaction.get(error.key)
-        stored = row_key and await transaction.get(row_key)
-        if stored:
-            return duplicate(ddl, table, entries.index, entries.values(row_codec(table).decode(stored), context))
-    seen: set[bytes] = set()
-    async for chunk in scan_rows(ddl, table):
-        for _, row in chunk:
-            found = entries.entry(row, context)
-            if found is None or not found.unique:
-                continue
-            if found.key in seen:
-                return duplicate(ddl, table, entries.index, entries.values(row, context))
-            seen.add(found.key)
-    raise AssertionError("the duplicate's rows are in the table, which is locked")
+            if (found := entries.entry(row, context)) is not None and found.unique and not twice:
+                twice = found.key if found.key in seen else b""
+                seen.add(found.key)
+    if twice:
+        async for chunk in scan_rows(ddl, table):
+            for _, row in chunk:
+                if (found := entries.entry(row, context)) is not None and found.key == twice:
+                    raise duplicate(ddl, table, entries.index, entries.values(row, context))
 
 
 # ---- verifying -----------------------------------------------------------------------------------
