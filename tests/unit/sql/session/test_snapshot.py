@@ -238,12 +238,14 @@ async def test_what_the_transaction_itself_wrote_in_batches_is_not_taken_for_non
     assert "items_n" in await plan(writer, "select * from items where n = 9")
     await run(writer, f"begin isolation level {level}")
     await run(writer, "alter table items alter column n type text")
-    if level == "read committed":
-        assert await run(writer, "select count(*) from items") == [(3111,)]
-    else:
-        assert (await failure(writer, "select count(*) from items")).sqlstate == "0A000"
-    await run(writer, "commit" if level == "read committed" else "rollback")
-    assert await run(ddl, "select count(*) from items") == [(3111,)]
+    assert await run(writer, "select count(*) from items") == [(3111,)]
+    await run(writer, "savepoint before")
+    assert (await failure(writer, "alter table items alter id type bigint using id % 3900")).sqlstate == "23505"
+    await run(writer, "rollback to before")
+    await run(writer, "alter table items alter id type bigint")  # by now it has its snapshot
+    assert await run(writer, "delete from items where id = 4000 returning n") == [("9",)]
+    await run(writer, "commit")
+    assert await run(ddl, "select count(*) from items where n = '9'") == [(3000,)]
 
 
 @pytest.mark.parametrize("level", LEVELS)

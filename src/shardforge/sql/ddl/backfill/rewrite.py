@@ -57,7 +57,7 @@ async def rewrite(
         writer = BulkWriter(ddl, marker, BATCH_BESIDE_WRITERS)
         await _copy_beside_writers(ddl, conversion, writer)
     else:
-        writer = BulkWriter(ddl, marker, inside=ddl.writes_inside(old))
+        writer = BulkWriter(ddl, marker, inside=ddl.writes_inside(old) or bool(ddl.transaction.kept_snapshot))
         await copy(ddl, conversion, writer)
         await _exclude_key_checks(ddl, old)
     await writer.finish()

@@ -5,7 +5,8 @@ transaction. More are committed in batches of their own, behind a marker that sa
 DDL's commit takes away, so a rollback or a crash leaves nothing for good. Nobody else can name the keys, so they need
 no lock, and no look at what is there: two rows with one key in different batches leave fewer keys than were written.
 
-A transaction that keeps its snapshot would not see such batches. For a table that it has made, all keys go into it.
+A transaction that keeps its snapshot would not see such batches. So it takes all keys of a table that it has made,
+and those of any rewrite once it has that snapshot. It streams them, like any large write.
 """
 
 from __future__ import annotations
@@ -44,8 +45,6 @@ class BulkWriter:
         self._unique = 0
         self._pending_unique: list[bytes] = []
         self.inside = inside
-        self._taken: set[bytes] = set()
-        """The unique keys that went into the DDL's own transaction."""
 
     def add(self, key: bytes, value: bytes, *, unique: bool) -> bool:
         """Take one pair, of a unique index or not; true when it is time to `flush`.
@@ -53,10 +52,8 @@ class BulkWriter:
         Raises: DuplicateKeyError for a second pair with the key in this batch.
         """
         pending = self._pending
-        if key in pending or key in self._taken:
+        if key in pending:
             raise DuplicateKeyError
-        if unique and self.inside:
-            self._taken.add(key)
         pending[key] = value
         if unique:
             self._unique += 1
@@ -78,10 +75,10 @@ class BulkWriter:
 
         Raises: DuplicateKeyError for two pairs with one key in different batches.
         """
-        if self._marker_key:
+        if self._marker_key or self.inside:
             await self.flush()
-            if await self._unique_keys() < self._unique:
-                raise DuplicateKeyError
+        if self._marker_key and await self._unique_keys() < self._unique:
+            raise DuplicateKeyError
 
     async def change(self, writes: Mapping[bytes, bytes | None]) -> None:
         """Commit changes of what was flushed, all at once (None removes). The caller has looked for duplicates."""
@@ -105,6 +102,9 @@ class BulkWriter:
         transaction = self._ddl.transaction
         await transaction.claim(self._marker_key)  # newer than the transaction's snapshot
         transaction.delete(self._marker_key)
+        if transaction.kept_snapshot == 0:  # it keeps this statement's last snapshot, which must show the batches
+            transaction.begin_statement()
+            await transaction.read_timestamp()
 
     async def flush(self) -> None:
         """Write what has been added."""
@@ -130,8 +130,8 @@ class BulkWriter:
     async def _write_inside(self) -> None:
         """Write into the DDL's transaction. Without their locks, its later statements would find unique keys vacant."""
         transaction = self._ddl.transaction
-        taken = await transaction.lock_new(self._pending_unique)
-        assert taken is None, "the keys are new, and `add` has refused doubles"
+        if await transaction.lock_new(self._pending_unique) is not None:
+            raise DuplicateKeyError
         await self._write(transaction)
 
     async def _write(self, transaction: Transaction) -> None:

@@ -3,8 +3,7 @@
 CREATE INDEX lets readers go on: one of them whose snapshot is older than the commit that brought the index's entries
 sees none of them, so that its statements are planned without the index. Rows that a rewrite or TRUNCATE gave other
 keys since cannot be seen either, and those of before are being removed: PostgreSQL shows such a table empty, we refuse.
-A transaction's own DDL over many rows commits them in batches (`ddl.backfill.writer`), which its snapshot may not see
-either.
+A transaction's own build of a large index commits batches (`ddl.backfill.writer`), which its snapshot may not see.
 Source: PostgreSQL 15, pg_index.indcheckxmin; the manual, chapter 13.6 (Caveats).
 """
 
@@ -14,7 +13,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from shardforge.errors import serialization_failure, unsupported
+from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -71,8 +70,6 @@ def without_newer_indexes(
         if table is None:
             continue
         if is_newer(table, storage_number(table), storage_number(table)):
-            if storage_number(table) in unseen:
-                raise unsupported("a table that the same REPEATABLE READ or SERIALIZABLE transaction has rewritten")
             raise serialization_failure(
                 f'Rows of table "{table.name}" were moved or removed after the transaction\'s snapshot.',
                 cause="DDL",
