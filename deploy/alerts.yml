@@ -27,6 +27,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is much slower than the other nodes, and leads no shards. The cause: {{ $labels.cause }}."
+      - alert: ShardForgeJobFails
+        expr: shardforge_job_failing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The background job "{{ $labels.name }}" keeps failing at {{ $labels.instance }}.'
       - alert: ShardForgeLinkCut
         expr: shardforge_link_cut == 1
         for: 30s

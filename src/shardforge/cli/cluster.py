@@ -78,6 +78,7 @@ def status(
     json_: JsonOption = False,
     watch: WatchOption = False,
     locks: Annotated[bool, typer.Option("--locks", help="Who holds and awaits which lock, waiters first.")] = False,
+    jobs: Annotated[bool, typer.Option("--jobs", help="Each background job's last success and error.")] = False,
     check: Annotated[
         bool, typer.Option("--check", help="Exit with 0 if it is healthy, 1 if degraded, 3 if unavailable.")
     ] = False,
@@ -85,9 +86,8 @@ def status(
     """The cluster as a whole: health, nodes, shards."""
     if locks:
         _show(lambda: json.loads(remote.ask("locks")), tables.locks, as_json=json_, watch=watch)
-    found = (
-        ask_status(remote) if locks else _show(partial(ask_status, remote), tables.whole, as_json=json_, watch=watch)
-    )
+    show = tables.jobs if jobs else tables.whole
+    found = ask_status(remote) if locks else _show(partial(ask_status, remote), show, as_json=json_, watch=watch)
     if check:
         raise typer.Exit(EXIT_BY_HEALTH[found["health"]])
 

@@ -21,7 +21,7 @@ ALIKE_MAX = 3
 
 def whole(found: dict[str, Any]) -> list[Table]:
     """The cluster's health, its nodes and its shards. Of many shards it lists only those that are unavailable."""
-    tables = [summary(found), nodes(found), *problems(found)]
+    tables = [summary(found), nodes(found), *problems(found), *jobs(found, failing=True)]
     if len(found["shards"]) <= LISTED_MAX:
         return [*tables, shards(found)]
     if unavailable := [shard for shard in found["shards"] if not shard["available"]]:
@@ -175,6 +175,21 @@ def problems(found: dict[str, Any]) -> list[Table]:
         else:
             for number, problem in replicas:
                 table.add_row(str(number), str(node), problem)
+    return [table] if table.row_count else []
+
+
+def jobs(found: dict[str, Any], *, failing: bool = False) -> list[Table]:
+    """A line for each background job of each node, or only for those that keep `failing`."""
+    table = Table("node", "job", "state", "last success", "last error", box=box.SIMPLE_HEAD, show_edge=False)
+    for node in found["nodes"]:
+        if node.get("jobs") is None and not failing:
+            table.add_row(str(node["id"]), "-", "unknown")
+        for job in node.get("jobs") or ():
+            if job["failing"] or not failing:
+                state = "FAILING" if job["failing"] else "running" if job["running"] else "ended"
+                success = shown_moment(job["succeeded_us"]) if job["succeeded_us"] else "-"
+                error = f"{shown_moment(job['failed_us'])}: {job['error'] or 'a superuser sees why'}"
+                table.add_row(str(node["id"]), job["name"], state, success, Text(error if job["failures"] else "-"))
     return [table] if table.row_count else []
 
 

@@ -7,7 +7,11 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, NamedTuple
+
+from msgspec.structs import asdict
 
 from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.members import ACTIVE, Member, machine_count, odd
@@ -18,6 +22,7 @@ from shardforge.raft.messages import ConfState
 from shardforge.shard.oracle.clocks import is_far, offset_in_words
 from shardforge.shard.state.descriptor import Span
 from shardforge.storage.space import Space
+from shardforge.telemetry.jobs import JobStatus
 from shardforge.versions import NEWEST, ClusterVersion
 
 HEALTHY = "healthy"
@@ -65,6 +70,7 @@ class NodeStatus(NamedTuple):
     clock_offset_us: int = 0
     """By how much its clock is ahead of the cluster's time."""
     sickness: Symptom | None = None
+    jobs: Sequence[JobStatus] | None = None
 
 
 class Known(NamedTuple):
@@ -137,6 +143,9 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
     if silent := [node["id"] for node in nodes if not node["alive"]]:
         faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
     faults += [f"node {node['id']} is sick ({node['sick']}: {node['sickness']})" for node in nodes if node["sick"]]
+    failing = sorted((job["name"], node["id"]) for node in nodes for job in node["jobs"] or () if job["failing"])
+    for name, places in groupby(failing, itemgetter(0)):
+        faults.append(f'the job "{name}" keeps failing at {_named([node for _, node in places])}')
     if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
         faults.append(f"the disk is full at {_named(full)}")
     wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}
@@ -186,6 +195,7 @@ def _node(node: NodeStatus) -> dict[str, Any]:
         "joined_us": member.joined_us,
         "locality": member.locality,
         "machine": member.machine or member.id,
+        "jobs": None if node.jobs is None else [asdict(job) for job in node.jobs],
     }
 
 
@@ -216,13 +226,21 @@ def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[s
 
 
 def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
-    """The document without values of rows, and without what tells where the backups are."""
+    """The document without values of rows, the errors of jobs, and what tells where the backups are."""
     backups = status.get("backups")
     if backups is not None:
         error = backups["last_error"]
         backups = backups | {"destination": None, "last_error": error and error | {"message": None}}
     standby = status.get("standby")
-    return without_row_keys(status) | {"backups": backups, "standby": standby and standby | _STANDBY_HIDDEN}
+    nodes = [
+        node | {"jobs": (jobs := node.get("jobs")) and [job | {"error": None} for job in jobs]}
+        for node in status["nodes"]
+    ]
+    return without_row_keys(status) | {
+        "nodes": nodes,
+        "backups": backups,
+        "standby": standby and standby | _STANDBY_HIDDEN,
+    }
 
 
 def without_row_keys(status: dict[str, Any]) -> dict[str, Any]:

@@ -5,6 +5,7 @@ The controller answers; any other passes the question on. Where nobody leads, a 
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter
 from collections.abc import Callable
@@ -35,12 +36,15 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
 from shardforge.storage.layout import NodeIdentity
+from shardforge.telemetry.jobs import JobStatus
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.config.live import LiveConfig
     from shardforge.sql.session.instance import Instance
 
 STATUS = Method("status", bytes, bytes)
+JOBS = Method("jobs", NOTHING, list[JobStatus], 0.5, since=ClusterVersion.V0_6)
 LOCKS = Method("locks", bytes, bytes)
 LEAVE = Method("leave", NodeId, NOTHING)
 DECOMMISSION = Method("decommission", NodeId, NOTHING)
@@ -74,6 +78,7 @@ class Operations:
         self._instance = instance
         self.standby = standby
         calls.answer(STATUS, self._on_status)
+        calls.answer(JOBS, self._on_jobs)
         calls.serve(LOCKS, self._on_locks)
         calls.serve(LEAVE, self._on_leave)
         calls.serve(DECOMMISSION, self._on_decommission)
@@ -95,7 +100,21 @@ class Operations:
             status: dict[str, Any] = json.loads(answer)
             return status
         controller = self._lifecycle.controller
-        return self._own_status(controller_node, None if controller is None else await controller.tick_now())
+        if controller is None:
+            return self._own_status(controller_node)
+        nodes = [member.id for member in present(controller.members)]
+        problems, jobs = await asyncio.gather(controller.tick_now(), asyncio.gather(*map(self._jobs_of, nodes)))
+        return self._own_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)))
+
+    async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
+        """A node's jobs, or None if it cannot say. In its regular reports they would cost an idle cluster much."""
+        try:
+            return await self._calls.to(node, JOBS, None) if self._peering.gate.allows(JOBS.since) else None
+        except DatabaseError:
+            return None
+
+    async def _on_jobs(self, _nothing: None) -> list[JobStatus]:
+        return self._host.jobs.statuses()
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
         """The status document for a command. Only an operator sees keys of rows, and where the backups are."""
@@ -195,8 +214,13 @@ class Operations:
 
     # ---- the document ----------------------------------------------------------------------------
 
-    def _own_status(self, controller_node: NodeId | None, problems: Problems | None = None) -> dict[str, Any]:
-        """`problems` of replicas, as they were found just now."""
+    def _own_status(
+        self,
+        controller_node: NodeId | None,
+        problems: Problems | None = None,
+        jobs: dict[NodeId, list[JobStatus] | None] | None = None,
+    ) -> dict[str, Any]:
+        """`problems` of replicas and `jobs` of nodes, as they were found just now."""
         controller = self._lifecycle.controller
         host = self._host
         members = self._peering.book.members if controller is None else present(controller.members)
@@ -211,6 +235,8 @@ class Operations:
         nodes = [self._node_status(member, controller, controller_node, led[member.id]) for member in members]
         excluded, sick = watch.verdict.excluded, watch.health.sick
         nodes = [one._replace(excluded=one.member.id in excluded, sickness=sick.get(one.member.id)) for one in nodes]
+        jobs = {**(jobs or {}), host.node: host.jobs.statuses()}
+        nodes = [one._replace(jobs=jobs.get(one.member.id)) for one in nodes]
         return self.standby.status() | document(
             self._identity.cluster_name,
             self._identity.cluster_id,

@@ -91,6 +91,7 @@ class NodeMetrics:
             **self._logs(),
             **self._peers(),
             **self._vitals(),
+            **self._jobs(),
             **self._cluster(),
             **self._operations.standby.metrics(),
         }
@@ -167,6 +168,13 @@ class NodeMetrics:
             "loop_pause_seconds": vitals.pause / 1000,
             "core_wait_ratio": vitals.core_wait / 1000,
             "round_trip_seconds": vitals.round_trip / 1000,
+        }
+
+    def _jobs(self) -> MetricValues:
+        jobs = self._host.jobs.statuses()  # Prometheus keeps the label `job` for itself
+        return {
+            "job_failing": Labelled(("name",), {(job.name,): job.failing for job in jobs}),
+            "job_failures_total": Labelled(("name",), {(job.name,): job.failures for job in jobs}),
         }
 
     def _cluster(self) -> MetricValues:

@@ -155,6 +155,7 @@ SCENES = [
         {"SlotInactive", "SlotBehind"},
     ),
     ({BEHIND: "400+0x40", REMAINING: "200+0x40"}, {"SlotNearlyLost"}),
+    ({'shardforge_job_failing{name="purge"}': "0+0x36 1 1 1 1"}, {"JobFails"}),
     ({"shardforge_slot_lost": "0+0x39 1"}, {"SlotLost"}),
     ({"shardforge_standby_behind_seconds": "3620+0x40", "shardforge_standby_delay_seconds": "3600+0x40"}, set()),
     ({"shardforge_standby_behind_seconds": "0+60x40", "shardforge_standby_delay_seconds": "0+0x40"}, {"StandbyBehind"}),

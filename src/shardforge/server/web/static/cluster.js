@@ -70,8 +70,9 @@ function newCard(node) {
 }
 
 function showNode(card, node, status) {
+  const failing = (node.jobs ?? []).filter((job) => job.failing);
   const short = node.disk === "low" || node.disk === "full";
-  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong || node.sick ? " short" : ""}`;
+  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong || node.sick || failing.length ? " short" : ""}`;
   const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
   setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : "does not answer");
   const facts = [
@@ -79,6 +80,7 @@ function showNode(card, node, status) {
     node.version && `release ${node.version}`,
     node.locality,
     node.sickness,
+    ...failing.map((job) => `the job "${job.name}" keeps failing: ${job.error ?? "a superuser sees why"}`),
     node.machine !== node.id && `a process of node ${node.machine}`,
     node.alive && node.disk && `${bytes(node.disk_free_bytes)} free`,
     node.alive && node.clock_wrong && `wrong clock, by ${(node.clock_offset_us / 1e6).toFixed(1)} s`,
