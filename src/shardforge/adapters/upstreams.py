@@ -49,7 +49,7 @@ class LibpqUpstreams:
 
         whole = psycopg.conninfo.make_conninfo("", **chosen | {"replication": "database", "client_encoding": "UTF8"})
         try:  # psycopg's timeouts need a task, which a statement is not
-            return LibpqUpstream(await asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True)))
+            return LibpqUpstream(await asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True)))  # noqa: TID251
         except psycopg.Error as error:
             raise NetworkError(f"could not connect to the publisher: {_line(error)}", "08006") from None
 

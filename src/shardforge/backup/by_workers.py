@@ -20,6 +20,7 @@ from shardforge.backup.plan import Plan
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.scheduler.waiting import spawn
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.choice import Chooser
@@ -73,7 +74,7 @@ class _Waiting:
         """End the job that waits under a name, if there is one."""
         work = self.take(name)
         if work is not None:
-            task = asyncio.ensure_future(work.close())
+            task = spawn(work.close())
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
 

@@ -46,6 +46,7 @@ from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.heap import reuse_large_blocks
+from shardforge.scheduler.waiting import spawn
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
@@ -296,7 +297,7 @@ async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: boo
             signed = replace(place.started, host=socket.gethostname(), process=process, scheduled=scheduled)
             await archive.write(f"{place.id}/started", signed)
 
-    writing = asyncio.ensure_future(write())
+    writing = spawn(write())
     try:
         await asyncio.wait({writing}, timeout=SIGN_SECONDS)
     finally:
@@ -494,7 +495,7 @@ async def _read_all(
         async def page() -> Page:
             return await cluster.read(started.wanted, at)
 
-        return asyncio.ensure_future(patient(page))
+        return spawn(patient(page))
 
     if files and not cursor:
         return place

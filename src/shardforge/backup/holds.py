@@ -20,6 +20,7 @@ from shardforge.backup.cluster import (
 from shardforge.backup.patience import patient
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import spawn
 
 
 async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:
@@ -62,7 +63,7 @@ def renewed(cluster: Cluster, started: Started | None) -> Iterator[None]:
             with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
                 await still_held(cluster, started)
 
-    renewing = asyncio.ensure_future(renew())
+    renewing = spawn(renew())
     try:
         yield
     finally:

@@ -29,6 +29,7 @@ from shardforge.backup.state import Rows, State
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.rpc.retry import retry
+from shardforge.scheduler.waiting import spawn
 
 BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
 """A page of blocks ends when it has reached this size. Each one becomes a file."""
@@ -100,9 +101,7 @@ async def restore(
                 if len(sending) == UNDER_WAY:
                     position = await next_taken()
                 call = partial(cluster.write, name, data, position)
-                sending.append(
-                    (last, count, asyncio.ensure_future(retry(partial(patient, call), BACKOFF, when=_lacks_worker)))
-                )
+                sending.append((last, count, spawn(retry(partial(patient, call), BACKOFF, when=_lacks_worker))))
                 gauge.tell(len(data), state.passed)
         while sending:
             await next_taken()

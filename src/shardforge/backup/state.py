@@ -22,6 +22,7 @@ from shardforge.backup.blocks import Block, Pairs
 from shardforge.backup.cutting import Outlook, Source, pages_of
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Bounds, Timestamp
+from shardforge.scheduler.waiting import spawn
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.restored_pages import Blocks
 from shardforge.storage import mvcc
@@ -327,7 +328,7 @@ class _Run:
             for position in range(len(wanted)):
                 while len(coming) <= self._ahead and position + len(coming) < len(wanted):
                     name, block = wanted[position + len(coming)]
-                    coming.append(asyncio.ensure_future(fetch(name, block)))
+                    coming.append(spawn(fetch(name, block)))
                 with self._naming_the_backup():
                     found = await coming.pop(0)
                 self.done_bytes += wanted[position][1].length

@@ -178,7 +178,7 @@ async def _repeat(destination: str, key_file: Path | None, remote: Remote, every
     async with _client(remote) as client:
         terms = Terms(every, keep, RUN_OUTAGE_SECONDS)
         series = Series(RemoteCluster(client.call), opening, terms, _Printer(), lambda: time.time_ns() // 1000)
-        running = asyncio.create_task(series.run())
+        running = asyncio.create_task(series.run())  # noqa: TID251
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, running.cancel)  # the next run goes on with a backup
         await asyncio.wait({running})

@@ -11,11 +11,10 @@ import logging
 import os
 import socket
 import threading
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from struct import Struct
-from typing import Any
 
 from shardforge.cli.output import EXIT_SUPERSEDED, EXIT_UNUSABLE, explain
 from shardforge.cli.serve import Launch, serve
@@ -25,6 +24,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.membership.record import SupersededError
 from shardforge.node.node import DRAIN_SECONDS, Node
+from shardforge.scheduler.waiting import Tasks
 from shardforge.server.handover import NO_ROOM, Intake, Links
 from shardforge.server.siblings import Siblings
 from shardforge.storage.process_folders import is_foreign, number_of, retire
@@ -113,24 +113,24 @@ class Child:
         self._links = Links(self._clients, self._is_spared)
         self._links.on_report = self._release_clients
         self._intake: Intake | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         if self._listener.holds_clients:
             asyncio.get_running_loop().call_later(GATHER_SECONDS, self._listener.release_clients)
 
     def hear(self, kind: bytes, number: int, descriptors: Sequence[int]) -> None:
         """Act on a message of the parent."""
         if kind == EXITED:
-            self._begin(self._report_exit(number))
+            self._tasks.spawn(self._report_exit(number))
         elif kind == LINGER:
-            self._begin(self._linger())
+            self._tasks.spawn(self._linger())
         elif kind == DRAIN:
-            self._begin(self._drain())
+            self._tasks.spawn(self._drain())
         for descriptor in descriptors:
             self._join(socket.socket(fileno=descriptor))
 
     def leave(self) -> None:
         """Have the cluster move this node's replicas away and dismiss it."""
-        self._begin(self._leave())
+        self._tasks.spawn(self._leave())
 
     def _clients(self) -> int:
         return NO_ROOM if self._node.sessions.refusal() else self._server.client_count()
@@ -138,11 +138,6 @@ class Child:
     def _is_spared(self) -> bool:
         """Whether the machine is large. All its processes wait for the snapshots that this one gives or fetches."""
         return self._node.config.cluster.processes_used >= RESERVING_PROCESSES
-
-    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work, name="machine")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     def _join(self, link: socket.socket) -> None:
         listener = self._listener

@@ -86,7 +86,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         loop.add_signal_handler(number, stopping.set)
     loop.add_signal_handler(signal.SIGHUP, lambda: node.live.read_again())
     stopped = tasks.spawn(stopping.wait(), name="signals")
-    starting = asyncio.create_task(node.start(), name="start")
+    starting = asyncio.create_task(node.start(), name="start")  # noqa: TID251
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)
     if not starting.done() and node.parts is None:  # it waits for its cluster, perhaps for ever
         starting.cancel()
@@ -94,7 +94,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         return False
     await starting
     ready(node)
-    dismissed = asyncio.create_task(node.dismissed(), name="dismissed")
+    dismissed = asyncio.create_task(node.dismissed(), name="dismissed")  # noqa: TID251
     tasks.spawn(node.require_parts().admitting.warn_if_open(node.address[0], node.clock), name="warning")
     budget = node.lifecycle.budget
     metering.use(metering.Meter(budget, resident_bytes))

@@ -36,7 +36,7 @@ from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.scheduler.cleanup import outlast
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import Tasks
+from shardforge.scheduler.waiting import Tasks, spawn
 from shardforge.server.sessions import Sessions
 from shardforge.shard.services import ShardServices
 from shardforge.txn.store import Store
@@ -197,7 +197,7 @@ class Lifecycle:
             self.incarnation = await self._begin()
             self.incarnation.instance.cluster_id = self._cluster_id
 
-        beginning = asyncio.create_task(begin(), name="beginning of incarnation")
+        beginning = spawn(begin(), name="beginning of incarnation")
         beginning.add_done_callback(self._links.changed.send)
         try:
             while not (beginning.done() or self._links.excluded):
@@ -237,7 +237,7 @@ class Lifecycle:
         self._backups = None
         if incarnation is not None:
             log.info("the sessions end, because %s", why)
-            self._closing = asyncio.create_task(self._close(incarnation, why), name="end of incarnation")
+            self._closing = spawn(self._close(incarnation, why), name="end of incarnation")
         if self._closing is not None and not self._closing.done():
             await asyncio.shield(self._closing)
 

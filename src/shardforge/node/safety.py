@@ -22,7 +22,7 @@ from shardforge.node.admin import STATUS
 from shardforge.node.agent import NodeAgent
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 
 MAY_STOP: Final = Method("stop.may", NOTHING, str, 30.0)
 """An operator's question, which nodes do not send. The answer is the reason against it, or ""."""
@@ -79,7 +79,7 @@ class Safety:
             self._incarnation, self._lack, self._caught_up_among = incarnation, UNKNOWN, 0
         machines = min(machine_count(self._peering.book.members), self._live.now.replication.factor)
         if self._caught_up_among < machines and (self._looking is None or self._looking.done()):
-            self._looking = asyncio.create_task(self._look(incarnation, machines), name="catching up")
+            self._looking = spawn(self._look(incarnation, machines), name="catching up")
         return self._lack
 
     async def _look(self, incarnation: int, machines: int) -> None:

@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError
 from shardforge.rpc.calls import Method
 from shardforge.rpc.processes import Process
 from shardforge.rpc.retry import Backoff, any_error, retry
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import yield_now
 
 M = TypeVar("M")
@@ -79,7 +79,7 @@ class Links(Generic[M]):
                 link.filling = True
             link.batches[-1][0].append(message)
         if link.task is None:
-            link.task = asyncio.create_task(self._carry(incarnation, link), name=self._method.name)
+            link.task = spawn(self._carry(incarnation, link), name=self._method.name)
 
     def delivery(self, incarnation: int) -> asyncio.Future[None] | None:
         """A future that is done when a process has all messages so far, or is dead; None if that is so already.

@@ -85,12 +85,20 @@ class Signal:
 def spawn(work: Awaitable[T], name: str | None = None) -> asyncio.Task[T]:
     """Begin a task that the caller owns: it keeps the task, and awaits or cancels it before it ends itself."""
     task = asyncio.get_running_loop().create_task(work if isinstance(work, Coroutine) else _awaited(work), name=name)
-    task.add_done_callback(_report)
+    task.add_done_callback(_report_unless_io)
     return task
 
 
 async def _awaited(work: Awaitable[T]) -> T:
     return await work
+
+
+def _report_unless_io(task: asyncio.Task[Any]) -> None:
+    """An OSError is no bug here, because the caller may be waiting to handle it."""
+    if not task.cancelled() and isinstance(task.exception(), OSError):
+        log.info('the task "%s" has ended: %s', task.get_name(), task.exception())
+    else:
+        _report(task)
 
 
 def _report(task: asyncio.Task[Any]) -> None:
@@ -107,6 +115,9 @@ class Tasks:
     def __init__(self) -> None:
         self._running: dict[asyncio.Task[Any], None] = {}
         self._cancelled = False
+
+    def __len__(self) -> int:
+        return len(self._running)
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Begin work."""

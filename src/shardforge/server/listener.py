@@ -26,7 +26,7 @@ from typing import Any, Protocol, cast
 
 from shardforge import unpatched
 from shardforge.errors import NetworkError
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import Tasks
 
 BACKLOG = 1024
 RESERVED_MAX = 1000
@@ -134,7 +134,7 @@ class Listener:
         self._silence_seconds = silence_seconds
         self._sockets: list[socket.socket] = []
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
-        self._adoptions: set[asyncio.Task[None]] = set()
+        self._adoptions = Tasks()
         self.arriving: set[socket.socket] = set()
         """The PostgreSQL clients that stay in this process, and whose connection or TLS is still being set up."""
         self.takes_clients = True
@@ -188,7 +188,7 @@ class Listener:
 
     async def abort(self) -> None:
         """End what is being handed on."""
-        await cancel_all(self._adoptions)
+        await self._adoptions.stop()
 
     # ---- accepting -------------------------------------------------------------------------------
 
@@ -267,9 +267,7 @@ class Listener:
         if is_clients(said):
             self.arriving.add(sock)
             protocol = partial(_Arrival, protocol, partial(self.arriving.discard, sock))
-        task = asyncio.get_running_loop().create_task(self._adopt(sock, protocol, tls))
-        self._adoptions.add(task)
-        task.add_done_callback(self._adoptions.discard)
+        self._adoptions.spawn(self._adopt(sock, protocol, tls))
 
     def _refuse(self, sock: socket.socket, first: bytes) -> None:
         """Keep the last descriptors for the shards' files and for other nodes."""

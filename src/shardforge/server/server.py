@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from shardforge.config import Config, split_address
 from shardforge.ids import NodeId, node_of_session
+from shardforge.scheduler.waiting import spawn
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.listener import Callers, Listener, cannot_listen
 from shardforge.server.peer.endpoint import Endpoint
@@ -94,8 +95,8 @@ class Server:
         clients = list(self.connections)
         for client in clients:
             client.shut_down()
-        grpc = asyncio.ensure_future(self.gateway.stop(seconds))
-        waiting = [asyncio.ensure_future(client.wait_closed()) for client in clients]
+        grpc = spawn(self.gateway.stop(seconds))
+        waiting = [spawn(client.wait_closed()) for client in clients]
         if waiting:
             _, pending = await asyncio.wait(waiting, timeout=seconds)
             for connection in list(self.connections):

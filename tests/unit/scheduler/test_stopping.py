@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from shardforge.scheduler.cleanup import outlast
-from shardforge.scheduler.waiting import Tasks, cancel_all, finished
+from shardforge.scheduler.waiting import Tasks, cancel_all, finished, spawn
 
 
 async def swallowing(cancellations):
@@ -41,3 +41,10 @@ async def test_work_outlasts_all_cancellations_of_its_waiter():
     work.set_result(None)
     await finished([waiter])
     assert waiter.cancelled()
+
+
+async def test_the_crash_of_a_task_that_is_only_stopped_later_is_logged(caplog):
+    task = spawn(swallowing("no number"))
+    await asyncio.sleep(0)
+    await cancel_all([task])
+    assert "TypeError" in caplog.text

@@ -40,7 +40,7 @@ from shardforge.errors import ConsensusError, DatabaseError, QueryError, Storage
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.retry import Backoff, is_unanswered, retry
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import Signal, cancel_all
+from shardforge.scheduler.waiting import Signal, cancel_all, spawn
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.telemetry.counters import Labelled
 from shardforge.txn.coordinator import Transaction
@@ -199,7 +199,7 @@ class ScheduledBackups:
             cluster, wall_us = LocalCluster(self._instance), self._instance.clock.wall_us
             self._series = Series(cluster, self._open, self._terms, self, wall_us, scheduled=True, place=record.place)
             age = self._store.oracle.age_us(record.newest) / 1e6 if record.newest and not record.failing_us else inf
-            self._task = asyncio.create_task(self._run_series(self._series, age), name="scheduled backups")
+            self._task = spawn(self._run_series(self._series, age), name="scheduled backups")
         if self._series is not None:  # a standby shall stop at the moment that `demote` has named
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
 

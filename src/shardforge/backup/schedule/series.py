@@ -21,7 +21,7 @@ from shardforge.backup.place import NoPlaceError
 from shardforge.backup.schedule.chores import CHAIN, FULL, MERGING, PRUNING, Chore, Pace
 from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, pause_after, pruned_before
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
-from shardforge.scheduler.waiting import Signal, Tasks, cancel_all
+from shardforge.scheduler.waiting import Signal, Tasks, cancel_all, spawn
 
 PROBE_SECONDS: Final = 5.0
 """While an attempt takes longer than this, the place is asked for a small object again and again."""
@@ -170,8 +170,8 @@ class Series:
 
     async def _watched(self) -> tuple[Archive, Backup, Survey]:
         self.is_advancing, pace = True, Pace()
-        attempt = asyncio.create_task(self._attempt(pace))
-        watch = asyncio.create_task(self._watch(pace))
+        attempt = spawn(self._attempt(pace))
+        watch = spawn(self._watch(pace))
         try:
             await asyncio.wait({attempt, watch}, return_when=asyncio.FIRST_COMPLETED)
             if watch.done():
@@ -223,7 +223,7 @@ class Series:
         """Report a place that does not answer, and an attempt that does not get on, until cancelled."""
         while True:
             await asyncio.sleep(PROBE_SECONDS)
-            probe = asyncio.create_task(self._probe())
+            probe = spawn(self._probe())
             try:
                 await asyncio.wait({probe}, timeout=ANSWER_SECONDS)
                 if not probe.done():
@@ -268,7 +268,7 @@ class Series:
 
     async def _finish_full(self, archive: Archive, newest: Backup) -> None:
         pace = Pace()
-        making = asyncio.create_task(
+        making = spawn(
             creation.finish_full(
                 self._cluster, archive, newest, scheduled=self._scheduled, progress=pace.tell, on_file=self._full.works
             )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table, Trigger
 from shardforge.sql.catalog.inheritance import Inheritance
@@ -62,7 +62,7 @@ async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[C
         for oid in sorted(oids):
             await catalog.locks.acquire(owner, oid, TableLockMode.ACCESS_EXCLUSIVE)
 
-    acquiring = asyncio.ensure_future(acquire())
+    acquiring = spawn(acquire())
     try:
         await asyncio.wait({acquiring}, timeout=GRACE_SECONDS)
         while not acquiring.done():

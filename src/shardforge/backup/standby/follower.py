@@ -31,7 +31,7 @@ from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 
@@ -174,7 +174,7 @@ class Follower:
             log.warning("backup %s does not continue what the standby has: all rows are compared", step.backup.id)
         catalog, clock = self._instance.catalog, self._instance.clock
         had_passwords = catalog.has_passwords
-        applying = asyncio.ensure_future(self._applier.apply(archive, survey.usable, record, step))
+        applying = spawn(self._applier.apply(archive, survey.usable, record, step))
         try:
             while not (await asyncio.wait({applying}, timeout=LOOK_SECONDS))[0]:
                 seen = self._seen_record()

@@ -11,6 +11,7 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.place import Place, StoredPlace
 from shardforge.backup.threads import on_place_thread
 from shardforge.errors import DatabaseError, StorageError, unsupported
+from shardforge.scheduler.waiting import spawn
 
 SILENCE_SECONDS: Final = 5.0
 """A promotion goes on without a place that has failed, or has not answered, for this long."""
@@ -66,7 +67,7 @@ def _only_read() -> DatabaseError:
 
 
 async def _answer(call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
-    task = asyncio.ensure_future(call)
+    task = spawn(call)
     try:
         while not (await asyncio.wait({task}, timeout=SILENCE_SECONDS))[0]:
             if is_hurried():

@@ -12,7 +12,7 @@ from functools import partial
 
 from shardforge.errors import DatabaseError
 from shardforge.ports import Blocking
-from shardforge.scheduler.waiting import settle
+from shardforge.scheduler.waiting import settle, spawn
 from shardforge.shard.replica.machine import StateMachine
 from shardforge.sql.bulk.messages import DigestRequest
 from shardforge.sql.bulk.workers import Workers
@@ -71,7 +71,7 @@ def begin_in_worker(machine: StateMachine, workers: Workers) -> asyncio.Task[Sum
     """
     loop = asyncio.get_running_loop()
     pause: asyncio.Future[None] = loop.create_future()
-    task = asyncio.create_task(_in_worker(machine, machine.applied, workers, pause))
+    task = spawn(_in_worker(machine, machine.applied, workers, pause))
     task.add_done_callback(lambda _: settle(pause, None))
     loop.call_later(PAUSE_SECONDS_MAX, settle, pause, None)
     machine.pause_until(pause)

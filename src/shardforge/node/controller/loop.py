@@ -101,8 +101,7 @@ class ClusterController:
         self._live = live
         self.history = History(settings.rest_seconds)
         self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
-        self.tasks = self.map.tasks
-        """All work of this controller and its parts."""
+        self.tasks = self.map.tasks  # all parts end together
         self.moves = ShardMoves(self, host.node, leaders)
         self.splitting = ShardSplitter(self, clock)
         self.merging = ShardMerger(self, clock)

@@ -38,6 +38,7 @@ from shardforge.node.membership.record import SupersededError, name_of_files, re
 from shardforge.node.membership.witness import INQUIRE, Witness, accounts_of, is_rival, who_answers
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack, unpack
+from shardforge.scheduler.waiting import spawn
 from shardforge.shard.host.floors import renew_promise
 from shardforge.shard.host.host import Host
 
@@ -143,7 +144,7 @@ class Claimant:
     async def _look_round(self) -> dict[str, Testimony]:
         """Ask the old address and all witnesses, without making a claim."""
         self._silent_since = min(self._silent_since, self._now())
-        asking = asyncio.create_task(self._inquire(self._everywhere(), moves=True))
+        asking = spawn(self._inquire(self._everywhere(), moves=True))
         try:
             await self._look_at_home()
             testimonies = await asking

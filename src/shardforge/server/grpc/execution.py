@@ -22,6 +22,7 @@ from shardforge.errors import (
 from shardforge.scheduler import sliced, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.metering import metered
+from shardforge.scheduler.waiting import spawn
 from shardforge.scheduler.yielding import yield_now
 from shardforge.server.authentication import Attempt
 from shardforge.server.calls import Call
@@ -200,7 +201,7 @@ async def _in_session(
             raise TransactionError("another node leads the cluster now", "57P01")
         return await sessions.log_in(instance, caller.role, Attempt(caller.origin, user, database or user), settings)
 
-    return await asyncio.create_task(_worked(sessions, begin, work))
+    return await asyncio.create_task(_worked(sessions, begin, work))  # noqa: TID251
 
 
 async def _worked(
@@ -219,7 +220,7 @@ async def _worked(
         raise call.reason from None
     finally:
         call.settle()
-        closing = asyncio.ensure_future(session.close())
+        closing = spawn(session.close())
         closing.add_done_callback(lambda _: call.end())
         await asyncio.shield(closing)  # to its end, also when the caller goes meanwhile
 

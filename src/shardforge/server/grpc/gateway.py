@@ -23,7 +23,7 @@ from shardforge import unpatched
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
-from shardforge.scheduler.waiting import cancel_all, finished
+from shardforge.scheduler.waiting import Tasks, finished, spawn
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.pipe import End, Pipe
 from shardforge.server.sessions import Sessions
@@ -113,7 +113,7 @@ class Gateway:
         """The clients, by the name of their connection's other half."""
         self._made = 0
         self._pipes: set[Pipe] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._stopping = False
 
     # ---- coming in -------------------------------------------------------------------------------
@@ -174,24 +174,19 @@ class Gateway:
         """Let `work` join a pipe, which ends with it."""
 
         def ended(task: asyncio.Task[None]) -> None:
-            self._tasks.discard(task)
             self._pipes.discard(pipe)
             if task.cancelled() or not pipe.closed:
                 pipe.abort()
-            if not task.cancelled() and task.exception() is not None:
-                log.error("a gRPC connection ended on an internal error", exc_info=task.exception())
 
         self._pipes.add(pipe)
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(ended)
+        self._tasks.spawn(work).add_done_callback(ended)
 
     # ---- starting, stopping ----------------------------------------------------------------------
 
     async def _started(self) -> str:
         """The server's address, once it listens."""
         if self._starting is None or (self._starting.done() and self._service is None):
-            self._starting = asyncio.create_task(self._start(), name="grpc")
+            self._starting = spawn(self._start(), name="grpc")
         return await asyncio.shield(self._starting)
 
     async def _start(self) -> str:
@@ -212,7 +207,7 @@ class Gateway:
             await self._service.stop(seconds)
         for pipe in list(self._pipes):
             pipe.abort()
-        await cancel_all(self._tasks)
+        await self._tasks.stop()
         if self._folder is not None:
             shutil.rmtree(self._folder, ignore_errors=True)
             self._folder = None

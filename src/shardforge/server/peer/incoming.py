@@ -165,7 +165,7 @@ class Incoming(asyncio.Protocol):
             self._refuse(call_id, method, error)
 
     def _await(self, call_id: int, method: bytes, answer: Awaitable[bytes]) -> None:
-        coming = answer if isinstance(answer, asyncio.Future) else asyncio.ensure_future(answer)
+        coming = answer if isinstance(answer, asyncio.Future) else asyncio.ensure_future(answer)  # noqa: TID251
         if self._waiting >= WAITING_MAX:
             coming.cancel()
             raise NetworkError("too many calls are under way", "53300")

@@ -20,7 +20,7 @@ from shardforge.ids import NodeId
 from shardforge.rpc.refusals import decode_error
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.sliced import gathered
-from shardforge.scheduler.waiting import Signal
+from shardforge.scheduler.waiting import Signal, spawn
 from shardforge.server.peer import frames
 from shardforge.server.peer.frames import FrameReader
 from shardforge.server.peer.large_frames import Frames, join_large
@@ -206,7 +206,7 @@ class Peer:
                 self._flush_comes = True
                 asyncio.get_running_loop().call_soon(self.flush)
         elif self._dialling is None and not self._closed:
-            self._dialling = asyncio.get_running_loop().create_task(self._keep_dialling())
+            self._dialling = spawn(self._keep_dialling())
             self._dialling.add_done_callback(self._dialled)
 
     def flush(self) -> None:
@@ -255,9 +255,7 @@ class Peer:
 
     def _dialled(self, task: asyncio.Task[None]) -> None:
         self._dialling = None
-        if not task.cancelled() and task.exception() is not None:
-            log.error("dialling node %d ended on an internal error", self.node, exc_info=task.exception())
-        elif self._frames or self._calls:
+        if (task.cancelled() or task.exception() is None) and (self._frames or self._calls):
             self._wake()
 
     def _not_reached(self, error: DatabaseError) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.errors import DatabaseError, QueryError, internal_error
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.waiting import spawn
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, OutOfStepError
 from shardforge.server.pgwire.greeting import Closed
@@ -24,7 +25,7 @@ async def stream(connection: Connection, output: Output, sender: Sender) -> None
     """Send until the client has had enough. An error of the sender ends the connection."""
     output.add(backend.copy_response(b"W", 0, binary=False))
     output.flush()
-    sending = asyncio.create_task(_send(connection, output, sender), name="replication")
+    sending = spawn(_send(connection, output, sender), name="replication")
 
     async def stop() -> None:
         sending.cancel()

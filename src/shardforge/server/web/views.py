@@ -152,7 +152,8 @@ class Views:
                     raise
                 raise call.reason from None
 
-        return await asyncio.create_task(run())  # a `Call` cancels its task, which must not be the connection's
+        # A `Call` cancels its task, which must not be the connection's.
+        return await asyncio.create_task(run())  # noqa: TID251
 
 
 async def _awaited(work: Awaitable[T]) -> T:

@@ -23,7 +23,7 @@ from typing import Final
 from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import Bounds
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.shard.disk.full_disk import lacks_room
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
@@ -106,7 +106,7 @@ class Compactor:
 
     def _begin(self) -> None:
         if (self._wanted or self._emptied) and not self.busy:
-            self._task = asyncio.create_task(self._run(), name=f"tidy-{self._machine.id}")
+            self._task = spawn(self._run(), name=f"tidy-{self._machine.id}")
 
     def removed(self, keys: Sequence[bytes]) -> None:
         """Note that these keys of the engine, all of one kind, were removed."""

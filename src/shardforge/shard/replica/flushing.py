@@ -14,7 +14,7 @@ from functools import partial
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
-from shardforge.scheduler.waiting import finished
+from shardforge.scheduler.waiting import finished, spawn
 from shardforge.shard.disk.full_disk import lacks_room
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.replica.context import ReplicaContext
@@ -80,7 +80,7 @@ class Flusher:
             or (machine.cleared != self._cleared and self._bytes >= CLEARED_BYTES)
         ) and self._clock.monotonic_ns() >= self._not_before_ns
         if due and (self._task is None or self._task.done()):
-            self._task = asyncio.create_task(self.flush(), name=f"flush-{machine.id}")
+            self._task = spawn(self.flush(), name=f"flush-{machine.id}")
 
     async def flush(self, *, shrink: bool = False) -> None:
         """Flush all that is applied, and have the log cut behind it if the log is long.

@@ -20,7 +20,7 @@ from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.raft.messages import Entry, EntryKind
-from shardforge.scheduler.waiting import finished, settle
+from shardforge.scheduler.waiting import finished, settle, spawn
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.disk.full_disk import is_damage
 from shardforge.shard.log.consensus import encode_membership, found
@@ -94,7 +94,7 @@ class Repair:
         if self._since is None:
             self._since = now
         if self._task is None and not self._leaps and machine.engine.damage is not None:
-            self._task = asyncio.create_task(self._fetch(), name=f"repair-{machine.id}")
+            self._task = spawn(self._fetch(), name=f"repair-{machine.id}")
         self._wake()
         return now - self._since < SECONDS_MAX
 

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.raft.messages import Entry, EntryKind, Message, Snapshot
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.waiting import settle
+from shardforge.scheduler.waiting import settle, spawn
 from shardforge.shard.disk.files import ShardFiles, fork
 from shardforge.shard.disk.full_disk import is_damage, stores_values
 from shardforge.shard.disk.split import Division, division
@@ -207,7 +207,7 @@ class Replica:
     async def close(self) -> None:
         """Finish the work under way, and close log and engine. All callers share one task, which none can cancel."""
         if self._end is None:
-            self._end = asyncio.create_task(self._close(), name=f"end of shard-{self.id}")
+            self._end = spawn(self._close(), name=f"end of shard-{self.id}")
         await asyncio.shield(self._end)
 
     async def _close(self) -> None:
@@ -272,7 +272,7 @@ class Replica:
 
     def _wait_for(self, step: Callable[[], Awaitable[None]]) -> None:
         self._pump = _Pump.WAITING
-        self._task = asyncio.create_task(self._run(step), name=f"shard-{self.id}")
+        self._task = spawn(self._run(step), name=f"shard-{self.id}")
 
     async def _run(self, step: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -15,7 +15,7 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.messages import Message, Snapshot
-from shardforge.scheduler.waiting import finished
+from shardforge.scheduler.waiting import finished, spawn
 from shardforge.shard.disk.files import ShardFiles
 from shardforge.shard.log.consensus import membership_of
 from shardforge.shard.snapshot.fetch import Fetch
@@ -56,7 +56,7 @@ class SnapshotStager:
             return
         if self._task is not None:
             self._task.cancel()
-        self._task = asyncio.create_task(self._run(message, snapshot, fetched, self._task), name=f"fetch-{self._shard}")
+        self._task = spawn(self._run(message, snapshot, fetched, self._task), name=f"fetch-{self._shard}")
 
     def take(self, index: int) -> Engine:
         """Hand over the fetched engine, which has the state at an index, for its installation."""

@@ -13,6 +13,7 @@ from typing import TypeAlias, TypeVar
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
+from shardforge.scheduler.waiting import Tasks, spawn
 from shardforge.shard.snapshot.transfer import END, PIECE_BYTES, packed_bytes, packed_pieces
 from shardforge.storage.engine import Engine, Snapshot
 from shardforge.storage.file_sets import Export, ListedFile
@@ -57,7 +58,7 @@ class Pins:
         self._piece_bytes = piece_bytes
         self._pinned: dict[int, _Pinned] = {}
         self._numbers = count(1)
-        self._removals: list[asyncio.Task[None]] = []
+        self._removals = Tasks()
 
     def pin(self, engine: Engine, now: float, exporter: Exporter | None = None) -> int:
         """Keep the engine's present state, and return its number."""
@@ -94,7 +95,7 @@ class Pins:
         if pinned.exporter is None:
             return []
         if pinned.export is None:
-            pinned.export = asyncio.ensure_future(_exported(pinned.exporter, kind))
+            pinned.export = spawn(_exported(pinned.exporter, kind))
         export = await asyncio.shield(pinned.export)
         return [] if export is None else list(export.files)
 
@@ -132,8 +133,7 @@ class Pins:
 
     async def wait_for_removals(self) -> None:
         """Return when the files of the states that were let go are removed."""
-        if self._removals:
-            await asyncio.wait(self._removals)
+        await self._removals.join()
 
     def _release(self, number: int) -> None:
         pinned = self._pinned.pop(number)
@@ -143,9 +143,7 @@ class Pins:
     def _remove_files(self, pinned: _Pinned) -> None:
         export, pinned.export, pinned.exporter = pinned.export, None, None
         if export is not None:
-            removal = asyncio.ensure_future(self._remove(export))
-            self._removals.append(removal)
-            removal.add_done_callback(self._removals.remove)
+            self._removals.spawn(self._remove(export))
 
     async def _remove(self, making: asyncio.Task[Export | None]) -> None:
         try:

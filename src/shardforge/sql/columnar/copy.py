@@ -28,7 +28,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.budget import Budget
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -260,7 +260,7 @@ class ColumnarCopy:
 
         if snapshot:
             snapshots.pin(snapshot)
-        task = self._preparing[number] = asyncio.create_task(self._prepare(table, snapshot), name="columnar table")
+        task = self._preparing[number] = spawn(self._prepare(table, snapshot), name="columnar table")
         task.add_done_callback(ended)
         return task
 

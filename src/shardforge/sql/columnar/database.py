@@ -195,7 +195,7 @@ class Database:
 
     async def _interruptible(self, cursor: Cursor, call: Callable[[], T]) -> T:
         """The result of a call on a thread, which ends soon when the caller is cancelled."""
-        running = asyncio.ensure_future(self._blocking.run(partial(self._watched, call)))
+        running = asyncio.ensure_future(self._blocking.run(partial(self._watched, call)))  # noqa: TID251
         try:
             return await asyncio.shield(running)
         except asyncio.CancelledError:
@@ -209,7 +209,7 @@ class Database:
 
 async def _finished(blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
     """The result of a call on a thread. DuckDB refuses to close what is being used, so a cancel waits for its end."""
-    running = asyncio.ensure_future(blocking.run(call))
+    running = asyncio.ensure_future(blocking.run(call))  # noqa: TID251
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:

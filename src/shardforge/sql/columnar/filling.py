@@ -105,7 +105,7 @@ class Filling:
             async for step in steps:
                 if running is not None:
                     await running
-                running = asyncio.ensure_future(self._database.run(partial(step, cursor)))
+                running = asyncio.ensure_future(self._database.run(partial(step, cursor)))  # noqa: TID251
             if running is not None:
                 await running
         finally:

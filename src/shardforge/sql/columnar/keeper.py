@@ -14,7 +14,7 @@ from typing import Final
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import Tasks, cancel_all
+from shardforge.scheduler.waiting import Tasks, cancel_all, spawn
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bulk.sources import estimated_rows
 from shardforge.sql.bulk.workers import Workers
@@ -192,7 +192,7 @@ class Keeper:
             if abs(size - self._counted_size) >= len(self._tables.looked) * _BYTES_A_COUNT:
                 self._counted_size = size
                 self._note_grown()
-            self._ahead = asyncio.create_task(self._survey(), name="columnar copy")
+            self._ahead = spawn(self._survey(), name="columnar copy")
         return True
 
     def _note_grown(self) -> None:

@@ -23,7 +23,7 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import Tasks, cancel_all, spawn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.copy import RETRY_SECONDS, ColumnarCopy, is_expected
@@ -90,7 +90,7 @@ class _Running:
 
     def __init__(self, produce: Callable[[asyncio.Queue[Piece]], Coroutine[Any, Any, None]]) -> None:
         self.pieces: asyncio.Queue[Piece] = asyncio.Queue(1)
-        self.task = asyncio.create_task(produce(self.pieces), name="columnar query")
+        self.task = spawn(produce(self.pieces), name="columnar query")
         self.calls = 0
         self.timer: asyncio.TimerHandle | None = None
 
@@ -142,7 +142,7 @@ class CopyService:
         if running.timer is not None:
             running.timer.cancel()
         running.timer = asyncio.get_running_loop().call_later(ABANDONED_SECONDS, self._end, name)
-        taking = asyncio.ensure_future(running.pieces.get())
+        taking = spawn(running.pieces.get())
         try:
             await asyncio.wait([taking, running.task], timeout=TURN_SECONDS, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -210,12 +210,12 @@ class SharedCopy:
         """The tables that could be read, with their rows."""
         self._retry_ns: dict[int, int] = {}
         self._preparing: dict[int, asyncio.Task[None]] = {}
-        self._cancelling: dict[asyncio.Task[None], None] = {}
+        self._tasks = Tasks()
         self._numbers = count()
 
     async def close(self) -> None:
         """Give up the calls that are under way."""
-        await cancel_all([*self._preparing.values(), *self._cancelling])
+        await self._tasks.stop()
 
     def asked(self, table: Table, columns: Iterable[int]) -> None:
         """The first process notes this with each call."""
@@ -244,7 +244,7 @@ class SharedCopy:
         number, now = number_of(table), self._clock.monotonic_ns()
         self._retry_ns = {one: at for one, at in self._retry_ns.items() if at > now}
         if number not in self._preparing and number not in self._retry_ns and not table.temporary_session:
-            task = self._preparing[number] = asyncio.create_task(self._prepare(table, snapshot), name="columnar table")
+            task = self._preparing[number] = self._tasks.spawn(self._prepare(table, snapshot), name="columnar table")
             task.add_done_callback(lambda _: self._preparing.pop(number))
         return self._preparing.get(number)
 
@@ -308,9 +308,7 @@ class SharedCopy:
                     begun = []
         finally:
             if not piece.done:
-                task = asyncio.create_task(self._cancel(number), name="columnar query")
-                self._cancelling[task] = None
-                task.add_done_callback(self._cancelling.pop)
+                self._tasks.spawn(self._cancel(number), "columnar query")
 
     async def _cancel(self, number: int) -> None:
         try:

@@ -24,7 +24,7 @@ from shardforge import limits
 from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.scheduler import sliced
 from shardforge.scheduler.cleanup import undone_by
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.adder import Adder, DuplicateKeyError
@@ -184,7 +184,7 @@ class BulkCopyIn:
         data, self._held = b"".join(self._held), []
         if self.binary:
             data = self._whole_tuples(data, final=final)
-        self._step = asyncio.create_task(preemptible(self._take(self._load, data, final=final)), name="COPY")
+        self._step = spawn(preemptible(self._take(self._load, data, final=final)), name="COPY")
 
     def _settle(self) -> bool:
         """Complete the format from the beginning of the stream. False: that is one which no worker reads."""

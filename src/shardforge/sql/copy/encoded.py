@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.messages import Encoded, Reading, Sent
 from shardforge.sql.bulk.workers import Work
@@ -85,7 +85,7 @@ class EncodedRows:
         if encoded.reading is Reading.LEFT:
             await self._read_by_rows(encoded)
         else:
-            self._writing = asyncio.create_task(self._write(encoded), name="COPY")
+            self._writing = spawn(self._write(encoded), name="COPY")
         return None
 
     async def _read_by_rows(self, encoded: Encoded) -> None:

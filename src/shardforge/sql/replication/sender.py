@@ -14,7 +14,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import Timestamp
-from shardforge.scheduler.waiting import Signal, cancel_all
+from shardforge.scheduler.waiting import Signal, cancel_all, spawn
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.replication import pgoutput
@@ -64,10 +64,7 @@ class Sender:
 
     async def run(self, write: Write) -> None:
         """Send until this is cancelled or an error ends the stream. `write` returns when the consumer can take more."""
-        tasks = [
-            asyncio.create_task(work)
-            for work in (preemptible(self._send(write)), self._keep_alive(write), self._watch())
-        ]
+        tasks = [spawn(work) for work in (preemptible(self._send(write)), self._keep_alive(write), self._watch())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             await next(task for task in tasks if task in done)

@@ -19,7 +19,7 @@ from typing import Final
 
 from shardforge.errors import DatabaseError, NetworkError, serialization_failure
 from shardforge.scheduler.cleanup import followed_by
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -81,7 +81,7 @@ class FirstCopy:
             readers = [open_ones.enter_context(closing(await connect())) for _ in waiting[:SIDE_BY_SIDE]]
             slot = f"shardforge_copy_{self._instance.random.getrandbits(63)}"
             self._snapshot = await Snapshot.take(exporter, slot, readers, list(tables))
-            tasks = [asyncio.create_task(preemptible(self._copy_some(reader, waiting))) for reader in readers]
+            tasks = [spawn(preemptible(self._copy_some(reader, waiting))) for reader in readers]
             try:
                 await asyncio.gather(*tasks)
             finally:

@@ -18,7 +18,7 @@ from shardforge.errors import DatabaseError, NetworkError, internal_error
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import cancel_all
+from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.replication import positions
@@ -168,7 +168,7 @@ class Worker:
         self._step = None
         with closing(await Source.connect(instance, subscription)) as source:
             applier = self._step = Applier(session, subscription, source, copied, self._careful_until)
-            reports = asyncio.create_task(self._report(applier))
+            reports = spawn(self._report(applier))
             await followed_by(applier.run(), lambda: cancel_all([reports]))
 
     async def _report(self, applier: Applier) -> None:

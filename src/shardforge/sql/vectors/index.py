@@ -153,7 +153,7 @@ class VectorIndex:
 
     async def _on_thread(self, call: Callable[[], T]) -> T:
         """The result of a call that has ended when this does, cancelled or not: it must not outlast the lock."""
-        running = asyncio.ensure_future(self._around.blocking.run(call))
+        running = asyncio.ensure_future(self._around.blocking.run(call))  # noqa: TID251
         try:
             return await asyncio.shield(running)
         except asyncio.CancelledError:

@@ -8,6 +8,7 @@ from typing import Final
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import Timestamp
+from shardforge.scheduler.waiting import spawn
 from shardforge.shard.host.host import Host
 from shardforge.shard.locks.waits import LockWaits
 from shardforge.shard.replica.reader import ShardReader
@@ -122,7 +123,7 @@ class StaleStore:
         if self.ready(age_us_max):
             return True
         # A task: a connection's flow has no timeouts.
-        return await asyncio.ensure_future(self._ready_in_time(age_us_max))
+        return await spawn(self._ready_in_time(age_us_max))
 
     async def _ready_in_time(self, age_us_max: int | None) -> bool:
         try:

@@ -127,7 +127,7 @@ async def together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     """The results of all coroutines. When one fails, the others are given up. A single one runs in this task."""
     if len(work) == 1:
         return [await work[0]]
-    running = [asyncio.create_task(one) for one in work]
+    running = [asyncio.create_task(one) for one in work]  # noqa: TID251
     try:
         return await asyncio.gather(*running)
     finally:

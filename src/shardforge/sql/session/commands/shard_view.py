@@ -12,6 +12,7 @@ from typing import Any
 from shardforge.encoding.keys import prefix_end, without_values
 from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId
+from shardforge.scheduler.waiting import spawn
 from shardforge.shard.calls.stored import Describe, Description
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.replica.replica import Replica
@@ -87,7 +88,7 @@ async def _descriptions(
     access: ShardClient, shards: list[ShardDescriptor]
 ) -> dict[ShardId, tuple[int | None, Description]]:
     """The leaders that answer in time, with their answers."""
-    asked = [asyncio.ensure_future(access.ask_over([shard.span.bounds], Describe())) for shard in shards]
+    asked = [spawn(access.ask_over([shard.span.bounds], Describe())) for shard in shards]
     try:
         if asked:
             await asyncio.wait(asked, timeout=ANSWER_SECONDS)
