@@ -1,6 +1,6 @@
 """The cluster's version, which says what nodes may send and store (docs/design/upgrades.md). PURE.
 
-    if host.gate.allows(ClusterVersion.V0_6):
+    if host.gate.allows(LockClaims.since):
         ...  # the new message, command or stored form
 
 Only who sends or writes asks the gate. Who reads takes both forms, because it may learn of a raise late.
@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
+
+from shardforge.errors import QueryError
 
 
 class ClusterVersion(IntEnum):
@@ -85,3 +87,9 @@ class VersionGate:
     def allows(self, since: ClusterVersion) -> bool:
         """Whether the forms that came with a version may be sent and stored."""
         return self.version >= since
+
+
+def too_early(what: str, since: ClusterVersion) -> QueryError:
+    """The refusal of a form that the cluster's version does not allow yet."""
+    hint = "Finish the upgrade of all nodes, and reset cluster.hold_version."
+    return QueryError(f"{what} cannot be used until the cluster's version is {since.label}", "55000", hint=hint)

@@ -5,16 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from copy import deepcopy
+from itertools import product
 from unittest.mock import patch
 
 import pytest
 
+from shardforge.errors import QueryError
 from shardforge.node.agent import REPORT
 from shardforge.node.controller.version import VersionRaiser
 from shardforge.node.reports import Poll
 from shardforge.rpc.calls import NOTHING, unpack
 from shardforge.rpc.processes import ProcessCalls
 from shardforge.rpc.questions import Question
+from shardforge.shard.calls.locks import LockClaims
+from shardforge.shard.client.client import ask_all
+from shardforge.shard.state.descriptor import META_START
 from shardforge.sim import upgrade
 from shardforge.sim.network import Parcel
 from shardforge.sim.run import simulate
@@ -114,6 +119,10 @@ def test_a_new_message_waits_for_the_raise() -> None:
     async def scene(cluster: Cluster) -> None:
         await upgrade_nodes(cluster, 1, 2)
         assert await ask_novel(cluster) == [1]
+        for node, count in product(cluster.nodes, (1, 2)):  # a single call is awaited, and several have callbacks
+            calls = [(node.services.client.router.shard_of(META_START), LockClaims(1, 1, []))] * count
+            with pytest.raises(QueryError, match="LockClaims cannot be used until"):
+                await node.begin(ask_all(calls))
         await upgrade_nodes(cluster, 3)
         await until(lambda: all_at(cluster, NEWEST))
         assert await ask_novel(cluster) == [1, 1, 1]

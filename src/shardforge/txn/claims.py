@@ -25,7 +25,6 @@ from shardforge.txn.locking import holds, note_lock, set_back
 from shardforge.txn.row_locks import KEYS_A_CALL
 from shardforge.txn.rows import HeldLock, WaitPolicy
 from shardforge.txn.transaction import Transaction
-from shardforge.versions import ClusterVersion
 
 CLAIMS_MAX: Final = limits.declare(__name__, "CLAIMS_MAX", 4096, small=8)
 """A transaction with this many claims takes further guards exclusively, because claims cannot be escalated."""
@@ -97,7 +96,7 @@ class Claims:
     def _may_share(self, guard: bytes) -> bool:
         """Whether claims are of use under a guard. Its leader would miss those that lie in another shard."""
         coordinator = self._transaction.coordinator
-        if not coordinator.client.host.gate.allows(ClusterVersion.V0_6):
+        if not coordinator.client.host.gate.allows(LockClaims.since):
             return False
         is_cut = coordinator.router.shard_of(guard).descriptor.span.end.startswith(guard)
         return not is_cut and not holds(self._transaction, guard, LockStrength.UPDATE)

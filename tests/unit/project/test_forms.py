@@ -28,9 +28,11 @@ def test_every_form_of_the_previous_release_has_only_grown() -> None:
     assert not changed, "give the new form a name or tag of its own, and keep the old one (docs/design/upgrades.md)"
 
 
-def test_a_method_says_whether_the_previous_release_lacks_it() -> None:
-    wrong = [name for name, one in methods().items() if (one.since > OLDEST) == (f"method {name}" in PREVIOUS)]
-    assert not wrong, "see `Method.since`"
+def test_a_method_or_call_says_whether_the_previous_release_lacks_it() -> None:
+    kinds = {f"method {name}": one for name, one in methods().items()}
+    kinds |= {f"call {one.__struct_config__.tag}": one for one in get_args(wire.AnyCall)}
+    wrong = [name for name, one in kinds.items() if (one.since > OLDEST) == (name in PREVIOUS)]
+    assert not wrong, "see `Method.since` and `Call.since`"
 
 
 def added_fields(info: Any, old: Any) -> Iterator[str]:

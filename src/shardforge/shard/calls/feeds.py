@@ -44,11 +44,11 @@ class Pulled(Answer, frozen=True, tag=140):
 
 
 class VersionsIn(Call["Versions"], frozen=True, tag=4):
-    """Asks for the applied versions of a span with timestamps in (since, until]."""
+    """Asks for the applied versions of a span with timestamps in (after, until]."""
 
     start: bytes
     end: bytes
-    since: Timestamp
+    after: Timestamp
     until: Timestamp
     count_max: int = 2000
 

@@ -13,6 +13,7 @@ from shardforge.shard.calls.messages import Answer, Done, TxnCall
 from shardforge.shard.locks.key_spans import SpanLock
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import Entry
+from shardforge.versions import ClusterVersion
 
 NO_LOCKS: Final = INFINITY
 """The lock epoch of a transaction that has no lock to lose: every missed reclaim lies before it."""
@@ -126,6 +127,8 @@ class RunLocked(Answer, frozen=True, tag=128):
 
 class LockClaims(TxnCall["ClaimsLocked"], frozen=True, tag=29):
     """Shares guards, locks claims under them, and lists those of other transactions. It waits for nobody."""
+
+    since = ClusterVersion.V0_6
 
     step: int
     guards: Sequence[tuple[bytes, Sequence[bytes]]]

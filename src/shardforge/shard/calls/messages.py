@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 
 import msgspec
 
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, Timestamp, TxnId
 from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.versions import OLDEST, ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.shard.calls.replies import Later
@@ -31,7 +32,10 @@ class MovedError(ConsensusError):
 
 
 class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):
-    """A call that needs no locks. A new leader answers it during its reclaim."""
+    """A call with the type of its answer. A new leader answers it during its reclaim, unless it is a `TxnCall`."""
+
+    since: ClassVar[ClusterVersion] = OLDEST
+    """The version that brings this kind. Until the gate allows it, the caller's own process refuses the call."""
 
     @classmethod
     def answered_by(cls, handler: Callable[[L, Self], Handled[A_co]]) -> tuple[type, Handler[L]]:

@@ -31,6 +31,7 @@ from shardforge.shard.replica.reader import VersionReader
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.transport.wire import ANSWERS, METHOD, Returned, decode, encode
+from shardforge.versions import NEWEST, too_early
 
 A = TypeVar("A", bound=Answer)
 
@@ -91,6 +92,9 @@ class Shard:
 
     def call(self, call: Call[A], reply: Reply[A]) -> Awaited | None:
         """Make a call, and give `reply` the answer or the error. Return None if `reply` was called already."""
+        if (refusal := self._client.refusal_of(call)) is not None:
+            reply(refusal)
+            return None
         leader = self.leader
         if leader is None:
             return RemoteCall(self._client, self, call).begin().then(reply)
@@ -102,6 +106,8 @@ class Shard:
 
     async def ask(self, call: Call[A]) -> A:
         """Make a call, and return its answer. Raises the refusal, MovedError, or 57P03 if no leader is found."""
+        if (refusal := self._client.refusal_of(call)) is not None:
+            raise refusal
         leader = self.leader
         if leader is None:
             return await RemoteCall(self._client, self, call).begin().wait()
@@ -257,6 +263,8 @@ class ShardClient:
         """This is called when a read has found neither the leader nor a copy here."""
         self._nodes = nodes
         self._clock = clock
+        self._is_upgraded = False
+        """Whether the gate has allowed the newest version. It never closes again, so no call has to ask it any more."""
         self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
         self._searched = -PAUSE_SECONDS_MIN
         self.router: Router[Shard] = Router([self._vacant(KEY_SPACE_START, KEY_SPACE_END, 0)])
@@ -273,6 +281,13 @@ class ShardClient:
     def distance_seconds(self, node: NodeId) -> float:
         """Return how much longer than usual an answer from a far node is waited for."""
         return self.host.surroundings.longer_us.get(node, 0) / 1e6
+
+    def refusal_of(self, call: Call[Answer]) -> DatabaseError | None:
+        """Return 55000 for a call that the cluster's version does not allow yet, wherever its leader is."""
+        if self._is_upgraded:
+            return None
+        self._is_upgraded = self.host.gate.allows(NEWEST)
+        return None if self.host.gate.allows(call.since) else too_early(f"the call {type(call).__name__}", call.since)
 
     def failure(self, shard: Shard) -> Exception | None:
         """Return the error that has stopped a shard's replica here, if no other node can lead that shard."""

@@ -410,15 +410,15 @@ def _own_intents(leader: Leader, call: IntentsOn) -> Intents:
 
 async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
     """List applied versions. The caller has closed their time. Those of one key come together."""
-    _admit(leader, call.since)
+    _admit(leader, call.after)
     found: list[tuple[bytes, Timestamp]] = []
-    for portion in mvcc.version_portions(Outline(leader.engine), call.start, call.end, call.since, call.until):
+    for portion in mvcc.version_portions(Outline(leader.engine), call.start, call.end, call.after, call.until):
         for version in portion:
             if len(found) >= call.count_max and version.key != found[-1][0]:
                 return Versions(found, version.key)
             found.append((version.key, Timestamp(version.timestamp)))
         await yield_now(queued=True)
-        _admit(leader, call.since)
+        _admit(leader, call.after)
     return Versions(found, b"")
 
 
