@@ -52,6 +52,15 @@ def _numbers(release: str) -> tuple[int, ...]:
     return tuple(int(part) for part in release.split(".")[:2] if part.isdecimal())
 
 
+class Declared(NamedTuple):
+    """What a descriptor's field says of itself: `limit: Annotated[int, Declared(since, copied=True)] = -1`."""
+
+    since: ClusterVersion
+    """Before this version, only the field's default may be stored."""
+    copied: bool
+    """Whether a restored object, or one from a template database, keeps the value. If not, it gets the default."""
+
+
 class VersionState(NamedTuple):
     """What a node keeps of the cluster's version on its disk."""
 

@@ -290,7 +290,8 @@ class LocalCluster:
         if not state.finished:
             writes[_plan_key(name)] = None
             for _, table in (await self._plan(name, state)).plan.tables:
-                writes[codec.dropped_key(await self._catalog.new_oid())] = codec.encode(codec.Dropped(table))
+                marker = codec.encode_dropped(codec.Dropped(table), self._coordinator.cluster_version)
+                writes[codec.dropped_key(await self._catalog.new_oid())] = marker
         await put_locked(transaction, writes)
         self._forget(name)
 

@@ -134,9 +134,10 @@ class Planner:
         kept = [self._without_absent_roles(found) for found in objects]
         for found in kept:
             await renumber(self._catalog, found, oids)
+        version = self._catalog.coordinator.cluster_version
         for found in kept:
             new = numbers.descriptor(found)
-            self._rows.append(codec.encode_row(0 if isinstance(new, Role | Database) else database, new))
+            self._rows.append(codec.encode_row(0 if isinstance(new, Role | Database) else database, new, version))
             if isinstance(found, Table) and isinstance(new, Table):
                 self._tables.append((found, new))
             if isinstance(found, Table | Sequence):

@@ -49,6 +49,7 @@ from shardforge.txn.states import TxnState
 from shardforge.txn.transaction import Transaction
 from shardforge.txn.write_gate import WriteGate
 from shardforge.txn.writes import WriteMemory
+from shardforge.versions import ClusterVersion
 
 __all__ = [
     "Coordinator",
@@ -129,6 +130,11 @@ class Coordinator:
         shard = self.router.shard_of(key)
         led = shard.tenure > 0 if shard.local is None else shard.local.serves
         return shard if led else None
+
+    @property
+    def cluster_version(self) -> ClusterVersion:
+        """The version whose forms this process may store."""
+        return self.client.host.gate.version
 
     @property
     def membership(self) -> Membership:

@@ -11,14 +11,13 @@ import pytest
 from msgspec import inspect
 
 from shardforge.shard.transport import wire
+from shardforge.sql.catalog.sharing.declarations import declaration_of
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
 from tests.inprocess import running_node
 
 PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
-ADDED_FIELDS: set[str] = set()
-"""Fields of descriptors that the previous release lacks. Each waits for the gate, or is found again if dropped."""
 
 
 @pytest.mark.interpreted
@@ -35,27 +34,25 @@ def test_a_method_or_call_says_whether_the_previous_release_lacks_it() -> None:
     assert not wrong, "see `Method.since` and `Call.since`"
 
 
-def added_fields(info: Any, old: Any) -> Iterator[str]:
-    """The fields of a type and of its parts that a recorded shape lacks."""
+def misdeclared(info: Any, old: Any) -> Iterator[str]:
+    """The fields, at any depth, that a recorded shape lacks but that are not declared new, or vice versa."""
     if isinstance(info, inspect.StructType) and old != "itself":
-        for field in info.fields:
+        for field, declared in zip(info.fields, map(declaration_of, msgspec.structs.fields(info.cls)), strict=True):
             if field.name in old["fields"]:
-                yield from added_fields(field.type, old["fields"][field.name])
-            else:
+                yield from misdeclared(field.type, old["fields"][field.name])
+            if (field.name in old["fields"]) == (declared is not None and declared.since > OLDEST):
                 yield f"{info.cls.__name__}.{field.name}"
     elif isinstance(info, inspect.UnionType):
         for one, shape in zip(info.types, old["one of"], strict=True):
-            yield from added_fields(one, shape)
+            yield from misdeclared(one, shape)
     elif isinstance(info, inspect.CollectionType | inspect.DictType):
-        yield from added_fields(info.value_type if isinstance(info, inspect.DictType) else info.item_type, old[-1])
+        yield from misdeclared(info.value_type if isinstance(info, inspect.DictType) else info.item_type, old[-1])
 
 
-def test_every_added_field_of_a_descriptor_is_accounted_for() -> None:
+def test_a_field_of_a_descriptor_says_whether_the_previous_release_lacks_it() -> None:
     """An old node ignores such a field, and drops it when it writes the descriptor again."""
-    added = [
-        added_fields(inspect.type_info(kind), PREVIOUS[f"stored {kind.__name__}"]) for kind in get_args(Descriptor)
-    ]
-    assert set().union(*added) == ADDED_FIELDS, "see docs/design/upgrades.md"
+    for kind in get_args(Descriptor):
+        assert not set(misdeclared(inspect.type_info(kind), PREVIOUS[f"stored {kind.__name__}"])), "see `Declared`"
 
 
 async def test_the_calls_that_can_be_read_are_those_that_have_a_handler() -> None:

@@ -33,6 +33,7 @@ from shardforge.sql.catalog.stored_rows import names_of, put_locked, stored_rows
 from shardforge.sql.stored.copied_pairs import Places
 from shardforge.sql.stored.references import Kind, MissingError, own_oids, pruned
 from shardforge.txn.coordinator import Transaction
+from shardforge.versions import NEWEST
 
 _ASIDE: Final = meta_key("standby", "aside")
 _PREFIXES: Final = (codec.CATALOG_PREFIX, codec.OID_COUNTER, codec.DROPPED_PREFIX, PLANS_PREFIX, codec.SEQUENCE_PREFIX)
@@ -119,7 +120,7 @@ def _with_public_indexes(rows: list[tuple[bytes, bytes]]) -> Versions:
         if isinstance(found, Table):
             public = tuple(index for index in found.indexes if index.state == "public")
             if public != found.indexes:
-                changed[key] = codec.encode_row(database, replace(found, indexes=public))
+                changed[key] = codec.encode_row(database, replace(found, indexes=public), NEWEST)
     return changed
 
 
@@ -148,7 +149,8 @@ async def write_definitions(
     writes = translation.writes
     for dropped in await run_preemptible(translation.lost):
         # An oid of this cluster may be one of the first cluster's too, so a timestamp names the marker.
-        writes[codec.dropped_key(-await coordinator.oracle.next())] = codec.encode(dropped)
+        key = codec.dropped_key(-await coordinator.oracle.next())
+        writes[key] = codec.encode_dropped(dropped, coordinator.cluster_version)
     await take_oids(transaction, rows)
     await put_locked(transaction, writes)
     if translation.ahead:
@@ -215,7 +217,8 @@ class _Translation:
                 self.removed.append(Change(kind, was_in, old.id, None))
             if isinstance(old, Table):
                 self._replaced.append(old)
-        self.writes[key] = None if new is None else codec.encode_row(database, new)
+        version = self._catalog.coordinator.cluster_version
+        self.writes[key] = None if new is None else codec.encode_row(database, new, version)
         if new is not None:
             self._names.update(dict.fromkeys(names, codec.encode(new.id)))
             self.made.append(Change(KIND_OF[type(new)], database, new.id, new))

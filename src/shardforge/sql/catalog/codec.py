@@ -39,7 +39,9 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
+from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.versions import NEWEST, ClusterVersion
 
 _TAGS: Final[dict[type, bytes]] = {
     Table: b"t",
@@ -61,8 +63,7 @@ _TAGS: Final[dict[type, bytes]] = {
     Publication: b"p",
     Subscription: b"u",
 }
-_NEEDS_0_4: Final = b"4"
-_NEEDS_0_5: Final = b"5"
+_MARKS: Final = {version: bytes([ord("0") + version]) for version in range(4, NEWEST + 1)}
 _encoder = msgspec.msgpack.Encoder()
 _DECODERS: Final[dict[bytes, msgspec.msgpack.Decoder[Any]]] = {
     tag: msgspec.msgpack.Decoder(kind) for kind, tag in _TAGS.items()
@@ -145,14 +146,20 @@ _position = msgspec.msgpack.Decoder(Position)
 _dropped = msgspec.msgpack.Decoder(Dropped)
 
 
-def encode(value: Position | Dropped | int) -> bytes:
-    """The stored form of a position, a marker or a counter."""
+def encode(value: Position | int) -> bytes:
+    """The stored form of a position or a counter."""
     return _encoder.encode(value)
 
 
 def decode_position(data: bytes) -> Position:
     """A sequence's stored position."""
     return _position.decode(data)
+
+
+def encode_dropped(marker: Dropped, version: ClusterVersion) -> bytes:
+    """The stored form of a marker. Raises what `encode_row` does, because it may be committed before its table."""
+    checked_version(marker.table, version)
+    return _encoder.encode(marker)
 
 
 def decode_dropped(data: bytes) -> Dropped:
@@ -167,14 +174,18 @@ def decode_int(data: bytes) -> int:
     return value
 
 
-def encode_row(database_id: int, descriptor: Descriptor) -> bytes:
-    """The stored form of a descriptor; `database_id` is 0 for databases and roles."""
-    return _NEEDS_0_5 + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
+def encode_row(database_id: int, descriptor: Descriptor, version: ClusterVersion) -> bytes:
+    """The stored form of a descriptor; `database_id` is 0 for databases and roles.
+
+    `version` is the cluster's, or NEWEST for what is stored already. Raises: 55000 if a field needs a later one.
+    """
+    mark = _MARKS[checked_version(descriptor, version)]
+    return mark + _TAGS[type(descriptor)] + database_id.to_bytes(4, "big") + _encoder.encode(descriptor)
 
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:
     """(database id, descriptor) of a stored row; StorageError for bytes that are not one."""
-    data = data.removeprefix(_NEEDS_0_4).removeprefix(_NEEDS_0_5)
+    data = data[1:] if data[:1] in _MARKS.values() else data
     try:
         found: Descriptor = _DECODERS[data[:1]].decode(data[5:])
     except (KeyError, msgspec.DecodeError) as failure:

@@ -3,12 +3,12 @@
 A descriptor is never changed in place: DDL writes a new one with a higher `version`. Columns, indexes and
 constraints are part of their table's descriptor, so that one row tells all that a statement on the table
 needs. Expressions (defaults, checks, index expressions, view queries) are kept as SQL text and bound again when
-used; names in them are resolved when they are stored. Fields are only ever added, with defaults.
+used; names in them are resolved when they are stored. Fields are only ever added, with a default and a `Declared`.
 """
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -21,6 +21,7 @@ from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING
+from shardforge.versions import OLDEST, Declared
 
 ROWID_COLUMN = 2000
 """Column id of the hidden row number of a table without a primary key: above every attnum (PostgreSQL: 1600)."""
@@ -240,7 +241,7 @@ class Table(msgspec.Struct, frozen=True):
     """The epoch that the last TRUNCATE has made."""
     written_epoch: int = 0
     """The last epoch whose transaction has also changed rows while the table was published."""
-    readable_from: dict[int, int] = {}
+    readable_from: Annotated[dict[int, int], Declared(OLDEST, copied=False)] = {}
     """The oldest snapshot that sees all of its storage and of each index, by their numbers (`sharing.readability`)."""
     text_order: str | None = None
     """The default order of texts in its stored expressions, which is its database's. None is byte order with the

@@ -6,21 +6,10 @@ from collections.abc import Iterable, Mapping
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import (
-    RangeType,
-    Routine,
-    Sequence,
-    Table,
-    UserType,
-    View,
-)
+from shardforge.sql.catalog.descriptors import RangeType, Routine, Sequence, Table, UserType, View
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.routines import signature
-from shardforge.sql.catalog.snapshot import (
-    KIND_OF,
-    Change,
-    Descriptor,
-)
+from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
 from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Transaction, WaitPolicy
 
 
@@ -73,7 +62,7 @@ async def write_changes(transaction: Transaction, changes: Iterable[Change]) -> 
     for change in changes:
         assert change.descriptor is not None, "a new object has a descriptor"
         key = codec.descriptor_key(change.kind, change.database_id, change.id)
-        writes[key] = codec.encode_row(change.database_id, change.descriptor)
+        writes[key] = codec.encode_row(change.database_id, change.descriptor, transaction.coordinator.cluster_version)
         for name in names_of(change.database_id, change.descriptor):
             writes[name] = codec.encode(change.id)
     await put_locked(transaction, writes)

@@ -326,12 +326,13 @@ class Ddl:
         self.has_applied = True
         writes: dict[bytes, bytes | None] = {}
         taken: dict[bytes, Descriptor] = {}
+        version = self.store.coordinator.cluster_version
         for change in changes:
             yield_point()
             key = codec.descriptor_key(change.kind, change.database_id, change.id)
             old = self.current(change)
             new = change.descriptor
-            writes[key] = None if new is None else codec.encode_row(change.database_id, new)
+            writes[key] = None if new is None else codec.encode_row(change.database_id, new, version)
             before = set() if old is None else set(names_of(change.database_id, old))
             after = set() if new is None else set(names_of(change.database_id, new))
             for name in before - after:
@@ -454,7 +455,7 @@ class Ddl:
         key = codec.dropped_key(await self.new_oid())
         dropped = codec.Dropped(table, indexes)
         await self.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        self.transaction.put(key, codec.encode(dropped))
+        self.transaction.put(key, codec.encode_dropped(dropped, self.store.coordinator.cluster_version))
 
     # ---- names -----------------------------------------------------------------------------------
 

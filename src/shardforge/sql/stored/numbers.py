@@ -16,6 +16,7 @@ from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Sche
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.sharing.declarations import as_copied
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
@@ -49,10 +50,10 @@ class Numbers:
 
     def descriptor(self, found: D) -> D:
         """An object's descriptor with new oids. Its stored rows and entries get the numbers of these."""
-        new, _ = rewritten(found, self._new_oid)
+        new, _ = rewritten(as_copied(found), self._new_oid)
         if isinstance(new, Table):
             indexes = tuple(replace(index, number=1 if index.primary else index.id) for index in new.indexes)
-            return replace(new, storage_id=new.id, indexes=indexes, readable_from={})
+            return replace(new, storage_id=new.id, indexes=indexes)
         return replace(new, storage_id=new.id) if isinstance(new, SequenceDescriptor) else new
 
 

@@ -1,9 +1,23 @@
 """Every descriptor is stored with the mark that keeps releases before 0.5.0 from misreading it."""
 
+from functools import cache
+from typing import Annotated
+from unittest.mock import patch
+
+import pytest
+
+from shardforge.backup import creation, recovery
+from shardforge.backup.archive import Archive
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.place import StoredPlace
+from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Column
+from shardforge.sql.catalog.sharing import declarations
 from shardforge.sql.catalog.stored_rows import stored_rows
+from shardforge.versions import NEWEST, OLDEST, Declared
 from tests.golden.definitions import DEFINITIONS, VARIANTS
-from tests.inprocess import run, run_script, running_node, session_of
+from tests.inprocess import failure, run, run_script, running_node, session_of
 
 
 async def test_every_row_has_the_mark_and_is_read_with_and_without_it() -> None:
@@ -16,12 +30,12 @@ async def test_every_row_has_the_mark_and_is_read_with_and_without_it() -> None:
         for script in VARIANTS:
             await run_script(session, f"BEGIN; {script}")
             made = [change for change in session.catalog.changes if change.descriptor is not None]
-            rows += [codec.encode_row(change.database_id, change.descriptor) for change in made]
+            rows += [codec.encode_row(change.database_id, change.descriptor, OLDEST) for change in made]
             await run(session, "ROLLBACK")
     assert len(rows) > len(stored) > 0
     for row in rows:
         assert row.startswith(b"5")
-        assert codec.encode_row(*codec.decode_row(row)) == row
+        assert codec.encode_row(*codec.decode_row(row), OLDEST) == row
         assert codec.decode_row(row[1:]) == codec.decode_row(b"4" + row[1:]) == codec.decode_row(row)
 
 
@@ -32,3 +46,26 @@ async def test_the_former_version_of_an_extension_may_still_be_named() -> None:
         assert await run(session, version) == [("0.5.1",)]
         await run(session, "ALTER EXTENSION vector UPDATE")
         assert await run(session, version) == [("0.8.1",)]
+
+
+async def test_a_new_field_waits_for_its_version_and_copies_keep_what_is_declared(monkeypatch, tmp_path) -> None:
+    monkeypatch.setitem(Column.__annotations__, "virtual", Annotated[bool, Declared(NEWEST, copied=True)])
+    monkeypatch.setitem(Column.__annotations__, "default", Annotated[str | None, Declared(OLDEST, copied=False)])
+    monkeypatch.setattr(declarations, "_fields_towards", cache(declarations._fields_towards.__wrapped__))
+    archive = await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+    add = "ALTER TABLE t ADD b int GENERATED ALWAYS AS (coalesce(a, 2)) VIRTUAL"
+    async with running_node() as node, running_node() as other:
+        session = session_of(node)
+        with patch.multiple(node.services.host.gate, version=OLDEST):
+            await run(session, "CREATE TABLE t (a int DEFAULT 7)")
+            assert (await failure(session, add)).sqlstate == "55000"
+        await run(session, add)
+        [table] = session.catalog.tables()
+        assert codec.encode_row(1, table, NEWEST).startswith(b"%d" % NEWEST), "the previous release refuses this mark"
+        with pytest.raises(QueryError, match='column property "virtual"'):
+            codec.encode_dropped(codec.Dropped(table), OLDEST)
+        await creation.create(LocalCluster(node.instance), archive)
+        with patch.multiple(other.services.host.gate, version=OLDEST), pytest.raises(QueryError, match="virtual"):
+            await recovery.restore(LocalCluster(other.instance), archive)
+        await recovery.restore(LocalCluster(other.instance), archive)
+        assert await run(session_of(other), "INSERT INTO t DEFAULT VALUES RETURNING a, b") == [(None, 2)]

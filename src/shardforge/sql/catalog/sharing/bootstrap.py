@@ -34,6 +34,7 @@ from shardforge.sql.catalog.snapshot import (
 from shardforge.sql.catalog.stored_rows import put_locked, stored_rows, write_changes
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
+from shardforge.versions import NEWEST
 
 log = logging.getLogger("shardforge.catalog")
 
@@ -67,7 +68,9 @@ async def prepare(coordinator: Coordinator, locale: str) -> None:
         _, counter = await transaction.claim(codec.OID_COUNTER)  # keeps the processes apart
         created, old = await _missing(coordinator, locale)
         await write_changes(transaction, created)
-        rows = {codec.descriptor_key("role", 0, r.id): codec.encode_row(0, replace(r, checked=True)) for r in old}
+        rows = {
+            codec.descriptor_key("role", 0, r.id): codec.encode_row(0, replace(r, checked=True), NEWEST) for r in old
+        }
         await put_locked(transaction, rows)
         if counter is None:
             transaction.put(codec.OID_COUNTER, codec.encode(FIRST_USER_OID + 1))

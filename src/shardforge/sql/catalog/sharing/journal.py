@@ -20,6 +20,7 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics
 from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.versions import NEWEST
 
 POSITION_KEY: Final = meta_key("counter", "catalog")
 SLOTS: Final = 256
@@ -84,7 +85,8 @@ def _encode(revision: Revision) -> bytes:
         yield_point()
         kind, database, oid, descriptor = change
         if kind != "relation" or last[oid] is change:
-            rows.append((kind, database, oid, None if descriptor is None else codec.encode_row(database, descriptor)))
+            row = None if descriptor is None else codec.encode_row(database, descriptor, NEWEST)
+            rows.append((kind, database, oid, row))
     statistics = list(revision.statistics.items())
     return msgspec.msgpack.encode(_Content(rows, statistics, revision.analyzed, list(revision.unseen)))
 

@@ -121,7 +121,7 @@ class BulkWriter:
 
         async def place(transaction: Transaction) -> None:
             await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-            transaction.put(key, codec.encode(self._marker))
+            transaction.put(key, codec.encode_dropped(self._marker, transaction.coordinator.cluster_version))
 
         await transact(self._ddl.store.coordinator, place)
         self._ddl.store.purge_wanted.set()

@@ -1,0 +1,76 @@
+"""Carries out what the fields of descriptors declare (`versions.Declared`). PURE.
+
+A walk enters only those parts of a descriptor whose types have a field that it seeks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import Any, TypeVar, cast, get_args
+
+from msgspec import NODEFAULT, Struct
+from msgspec.structs import FieldInfo, fields, replace
+
+from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
+
+S = TypeVar("S", bound=Struct)
+Sought = Callable[[Declared], bool]
+
+
+def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersion:
+    """The oldest version whose nodes read a descriptor rightly. Raises: 55000 if that is above `allowed`."""
+    used: list[tuple[ClusterVersion, str]] = []
+    _with_defaults(descriptor, _is_new, used)
+    since, name = max(used, default=(OLDEST, ""))
+    if since > allowed:
+        raise too_early(name, since)
+    return since
+
+
+def as_copied(descriptor: S) -> S:
+    """A descriptor without the values that copies do not keep."""
+    return cast("S", _with_defaults(descriptor, _is_not_copied, []))
+
+
+def declaration_of(field: FieldInfo) -> Declared | None:
+    """What a field declares. Most fields that the previous release knows declare nothing, and copies keep them."""
+    return next((one for one in get_args(field.type) if isinstance(one, Declared)), None)
+
+
+def _is_new(declared: Declared) -> bool:
+    return declared.since > OLDEST
+
+
+def _is_not_copied(declared: Declared) -> bool:
+    return not declared.copied
+
+
+def _with_defaults(value: Any, sought: Sought, used: list[tuple[ClusterVersion, str]]) -> Any:
+    """A value with defaults in the sought fields. `used` gets the version and name of each that had something else."""
+    if isinstance(value, tuple):
+        return tuple(_with_defaults(item, sought, used) for item in value)
+    if isinstance(value, dict):
+        return {key: _with_defaults(item, sought, used) for key, item in value.items()}
+    changed = {}
+    for field in _fields_towards(value.__class__, sought):
+        old, declared = getattr(value, field.name), declaration_of(field)
+        if declared is None or not sought(declared):
+            changed[field.name] = _with_defaults(old, sought, used)
+        elif old != (default := field.default if field.default_factory is NODEFAULT else field.default_factory()):
+            changed[field.name] = default
+            used.append((declared.since, f'the {type(value).__name__.lower()} property "{field.name}"'))
+    return replace(value, **changed) if changed else value
+
+
+@cache
+def _fields_towards(kind: Any, sought: Sought) -> list[FieldInfo]:
+    """The fields of a type that are sought, or have a part with such a field."""
+
+    def leads_there(part: Any) -> bool:
+        if isinstance(part, Declared):
+            return sought(part)
+        return bool(_fields_towards(part, sought)) or any(map(leads_there, get_args(part)))
+
+    is_struct = isinstance(kind, type) and issubclass(kind, Struct)
+    return [field for field in fields(kind) if leads_there(field.type)] if is_struct else []
