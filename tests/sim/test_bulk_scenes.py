@@ -14,7 +14,7 @@ from shardforge.backup.cluster import Page
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import INFINITY
 from shardforge.shard.calls.commits import Decide, Finish, Order, Prewrite, Settle, Stream, UndoPrewrite
 from shardforge.shard.calls.reads import Close, IntentsIn
@@ -130,6 +130,27 @@ async def test_late_pieces_stay_out_of_the_files_of_the_next_attempt(cluster: Cl
     await check_rows(cluster)
     engines = [cluster[FOLLOWER].host.find(shard).machine.engine for shard in (1, 2)]
     assert len({key[-8:] for engine in engines for key in engine.keys(b"v", b"w")}) == 2, "the INSERT and the COPY"
+
+
+@given_by(on_four_nodes)
+async def test_a_statement_whose_worker_fails_leaves_nothing_and_can_be_repeated(cluster: Cluster) -> None:
+    session, workers, failures = cluster.direct(BARE), cluster[BARE].instance.workers, set()
+
+    async def repeat(statement: Callable[[], Awaitable[object]]) -> None:
+        for share in (1, 0.5, 0.3, 0.2, 0.1, 0.05, 0):
+            cluster.world.weather.worker_faults = share
+            try:
+                await statement()
+                return
+            except StorageError as error:
+                failures.add(error.sqlstate)
+                assert not workers._count
+
+    await repeat(lambda: copy(cluster))
+    for change in ("ADD UNIQUE (n)", "ALTER n TYPE bigint", "ADD CHECK (n < 0)"):
+        await repeat(lambda change=change: cluster[BARE].begin(session.execute(f"ALTER TABLE t {change}")))
+    assert {"58000"} < failures <= {"53100", "58000", "58030"}
+    await check_rows(cluster)
 
 
 @given_by(on_four_nodes)

@@ -30,6 +30,7 @@ from shardforge.shard.host.host import Host
 from shardforge.shard.replica.context import ReplicaOptions
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.sharing.mirrors import Mirroring
+from shardforge.sql.bulk.workers import Launcher
 from shardforge.txn.hosts import report_failure
 
 
@@ -44,6 +45,8 @@ class Environment:
     token: Callable[[int], str] = secrets.token_hex
     """Gives a number of bytes that nobody can guess, as hexadecimal digits."""
     open_threads: Callable[[], Threads] = ThreadBlocking
+    workers: Launcher | None = None
+    """Starts the workers for bulk work. None: they are processes, or work in place under the memory engine."""
     read_config: Callable[[], Config] | None = None
     """Reads the configuration again. None: a program has given it, and it stays."""
     siblings: Siblings | None = None

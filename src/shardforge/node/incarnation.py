@@ -109,7 +109,8 @@ class Incarnation:
         directory = None if in_memory else Path(config.cluster.data_directory)
         spill = SpillSpace(directory, config.columns.spill_size, host.lacks_space)
         store.coordinator.memory.spill, store.coordinator.memory.budget = spill, budget
-        workers = Workers(blocking, directory and directory / "bulk", budget, config.sql.bulk_work, telemetry.bulk_jobs)
+        bulk = None if directory is None else directory / "bulk"
+        workers = Workers(blocking, bulk, budget, config.sql.bulk_work, telemetry.bulk_jobs, environment.workers)
         instance = Instance(
             live=live,
             store=store,

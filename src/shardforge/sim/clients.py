@@ -30,7 +30,7 @@ LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 KEPT = 0.9
 """How often a connection is used again."""
 
-REFUSED = {"40001", "40P01", "25006", "57P01", "57P03", "55P03", "57014", "72000", "53100", "58030"}
+REFUSED = {"40001", "40P01", "25006", "57P01", "57P03", "55P03", "57014", "72000", "53100", "58000", "58030"}
 """The SQLSTATEs of a statement or transaction that had no effect, and that the client may try again."""
 UNKNOWN = {"40003", "08006", "08007"}
 

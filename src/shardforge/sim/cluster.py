@@ -43,7 +43,9 @@ from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
 from shardforge.sim.true_time import SKEW_US_MAX
 from shardforge.sim.upstreams import SimUpstreams
+from shardforge.sim.workers import SimWorker
 from shardforge.sim.world import SimBlocking, SimClock, World
+from shardforge.sql.bulk.workers import Launcher
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
@@ -216,6 +218,7 @@ class SimNode:
             random=chance,
             token=lambda size: chance.randbytes(size).hex(),
             open_threads=partial(SimBlocking, world, self.id),
+            workers=Launcher(partial(SimWorker, world)),
             read_config=self._read_config,
             open_network=self._open_network,
             listen=self._listen,

@@ -46,6 +46,8 @@ class Weather:
     late: float = 0.0
     """The share of calls that arrive after their callers have given up."""
     disk_seconds: float = 0.0005
+    worker_faults: float = 0.0
+    """The share of calls at which a bulk worker dies, or finds its disk full or failing."""
 
 
 class World:
