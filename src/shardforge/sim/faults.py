@@ -176,6 +176,12 @@ class Faults:
         for node in self._nodes:
             node.clock.fill_core(PAUSE_SECONDS[1] + 2 * seconds)
 
+    async def workers(self, _node: SimNode, seconds: float) -> None:
+        """Bulk workers die, or cannot write their files."""
+        self._world.weather = Weather(worker_faults=self._world.random.uniform(0.01, 0.2))
+        await asyncio.sleep(seconds)
+        self._world.weather = Weather()
+
     async def broken_disk(self, node: SimNode, seconds: float) -> None:
         """A disk is full or fails; the node goes on by itself when it is well."""
         self._world.broken[node.id] = self._world.random.choice((errno.ENOSPC, errno.EIO))
@@ -355,6 +361,7 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "full-core": Faults.full_core,
     "broken-disk": Faults.broken_disk,
     "full-disk": Faults.full_disk,
+    "workers": Faults.workers,
     "damage": Faults.damage,
     "clone": Faults.clone,
     "clock": Faults.clock,

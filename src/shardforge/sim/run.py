@@ -154,13 +154,14 @@ class _Mistakes(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Keep it, if it is one."""
-        if record.exc_info and record.exc_info[1] is not None and not _tells_of_broken_disk(record):
+        if record.exc_info and record.exc_info[1] is not None and not _tells_of_fault(record):
             self.found.append(f"{record.getMessage()}: {record.exc_info[1]!r}")
 
 
-def _tells_of_broken_disk(record: logging.LogRecord) -> bool:
+def _tells_of_fault(record: logging.LogRecord) -> bool:
     """Whether a client was told of the simulated fault. A task that dies of the same error is still a mistake."""
-    return getattr(record, "fields", {}).get("sqlstate") == "58030" and record.getMessage().endswith(": EIO")
+    sqlstate = getattr(record, "fields", {}).get("sqlstate")
+    return sqlstate in ("58030", "58000") and record.getMessage().endswith((": EIO", "bulk work has ended"))
 
 
 def _cancel_all(loop: SimLoop) -> None:
