@@ -35,6 +35,7 @@ from shardforge.backup import blocks
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
 from shardforge.backup.place import NoPlaceError, Place
+from shardforge.backup.process import Process, this_process
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Segment, Timeline
@@ -209,6 +210,7 @@ class Archive:
         codec: Codec,
         run: Run = to_thread,
         token: Callable[[], str] = secrets.token_hex,
+        process: Process | None = None,
     ) -> None:
         """`run`: carries out what computes for a while and holds no interpreter; `token`: something new each time."""
         self.place = place
@@ -216,6 +218,7 @@ class Archive:
         self.codec = codec
         self.run = run
         self.token = token
+        self.process = process or this_process()
         self.unmergeable: dict[str, StorageError] = {}
         """Why a merge could not read some backups, by their folders. It does not try them again."""
         self._listing: Listing[Folder] = Listing()

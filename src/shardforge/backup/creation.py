@@ -15,9 +15,6 @@ moment. `finish_full` then takes it up like an interrupted one, while the increm
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -43,6 +40,7 @@ from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.levels import base_in, is_outweighed
 from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
+from shardforge.backup.process import Process
 from shardforge.errors import DatabaseError, QueryError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.heap import reuse_large_blocks
@@ -59,8 +57,8 @@ NOBODY: Final = 0
 SIGN_SECONDS: Final = 3.0
 
 
-_making: set[str] = set()
-"""The places to which this process is making a backup."""
+_making: set[tuple[str, str, int]] = set()
+"""The places to which a backup is being made, with the host and the id of its process."""
 
 
 class _Place(NamedTuple):
@@ -105,19 +103,19 @@ async def create(
     `in_series`: the caller does the long work beside its backups, by `finish_full` and by pruning.
     `on_full` is called when a full backup begins that is left to `finish_full`.
     """
-    name = archive.header.place
-    if name in _making:
+    making = archive.header.place, archive.process.host, archive.process.pid
+    if making in _making:
         raise QueryError("this process is making a backup there", "55006")
-    _making.add(name)
+    _making.add(making)
     try:
         asked = _Asked(full or take_over, take_over, keep_seconds, scheduled, in_series, on_full)
         return await _make(cluster, archive, asked, progress)
     finally:
-        _making.discard(name)
+        _making.discard(making)
 
 
 async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Progress) -> Backup:
-    began = time.monotonic()
+    began = asyncio.get_running_loop().time()
     name = archive.header.place
     prefix = scheduled_protection(name) if asked.scheduled else f"{name}+"
     hold = prefix + archive.token()  # its own: an attempt that was given up may still be heard of
@@ -144,7 +142,7 @@ async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Pro
     if place is None:
         usable = (await archive.remembered()).usable
         started, is_full_due = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
-        begun = _own_full(unfinished, held.cluster, scheduled=asked.scheduled)
+        begun = _own_full(archive.process, unfinished, held.cluster, scheduled=asked.scheduled)
         if is_full_due and not await _is_full_under_way(cluster, begun, _last_full(survey)):
             asked.on_full()
             beside = await _begin_full(cluster, archive, started, claim)
@@ -154,7 +152,7 @@ async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Pro
         await archive.write(f"{place.id}/started", started)
     else:
         await patient(lambda: cluster.release(hold))
-        await _sign(archive, place, os.getpid(), scheduled=asked.scheduled)
+        await _sign(archive, place, archive.process.pid, scheduled=asked.scheduled)
     with holds.renewed(cluster, beside):
         place = await _store(cluster, archive, place, progress)
     await check_claim(archive, claim, held.cluster)
@@ -198,7 +196,7 @@ def _manifest(place: _Place, cluster: str, began: float) -> Backup:
         started.base,
         tuple(place.files),
         __version__,
-        round(time.monotonic() - began, 3),
+        round(asyncio.get_running_loop().time() - began, 3),
         started.timeline,
         cluster,
         beside=started.beside,
@@ -230,13 +228,15 @@ async def _is_full_under_way(cluster: Cluster, begun: Mapping[str, Started], las
     return newest > last_full and await holds.still_held(cluster, begun[newest])
 
 
-def _own_full(unfinished: Mapping[str, Started | None], cluster: str, *, scheduled: bool) -> dict[str, Started]:
+def _own_full(
+    own: Process, unfinished: Mapping[str, Started | None], cluster: str, *, scheduled: bool
+) -> dict[str, Started]:
     """The full backups beside the others that are left to this process."""
     return {
         name: started
         for name, started in unfinished.items()
         if started is not None and started.beside and started.cluster == cluster
-        if not _is_at_work(started, cluster, scheduled=scheduled)
+        if not _is_at_work(own, started, cluster, scheduled=scheduled)
     }
 
 
@@ -254,9 +254,9 @@ async def finish_full(
     No standby meets it before an incremental backup that spans it, so none that keeps up has to read it.
     `on_file` is called for each file that is stored.
     """
-    began, survey = time.monotonic(), await archive.known()
+    began, survey = asyncio.get_running_loop().time(), await archive.known()
     last_full = _last_full(survey)
-    begun = _own_full(await archive.unfinished(survey), newest.cluster, scheduled=scheduled)
+    begun = _own_full(archive.process, await archive.unfinished(survey), newest.cluster, scheduled=scheduled)
     for name, started in begun.items():
         folder = await archive.folder(name) if name < newest.id else None
         if folder is None or not folder.names.is_unfinished:
@@ -269,7 +269,7 @@ async def finish_full(
             if is_wanted:
                 raise StorageError(f"backup {name} cannot be finished any more, and begins anew", "55000")
             continue
-        await _sign(archive, place, os.getpid(), scheduled=scheduled)
+        await _sign(archive, place, archive.process.pid, scheduled=scheduled)
         place = await _store(cluster, archive, place, progress, on_file)
         await check_claim(archive, started.claim, started.cluster)
         backup = _manifest(place, started.cluster, began)
@@ -294,7 +294,7 @@ async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: boo
 
     async def write() -> None:
         with suppress(DatabaseError):  # some places let nothing be replaced
-            signed = replace(place.started, host=socket.gethostname(), process=process, scheduled=scheduled)
+            signed = replace(place.started, host=archive.process.host, process=process, scheduled=scheduled)
             await archive.write(f"{place.id}/started", signed)
 
     writing = spawn(write())
@@ -304,19 +304,19 @@ async def _sign(archive: Archive, place: _Place, process: int, *, scheduled: boo
         writing.cancel()
 
 
-def _is_at_work(started: Started, cluster: str, *, scheduled: bool) -> bool:
+def _is_at_work(own: Process, started: Started, cluster: str, *, scheduled: bool) -> bool:
     """Whether another process may be making a backup."""
     is_inherited = scheduled and started.scheduled and started.cluster == cluster
     if started.process == NOBODY or is_inherited:
         return False
-    if started.host == socket.gethostname():
-        return started.process != os.getpid() and _runs(started.process)
-    return not _is_old(started)
+    if started.host == own.host:
+        return started.process != own.pid and own.is_running(started.process)
+    return not _is_old(own, started)
 
 
-def _is_old(started: Started) -> bool:
+def _is_old(own: Process, started: Started) -> bool:
     began_us = Timeline(started.timeline).time_of(started.wanted.until)
-    return time.time_ns() // 1000 - began_us >= OTHERS_SECONDS * 1_000_000
+    return own.wall_us() - began_us >= OTHERS_SECONDS * 1_000_000
 
 
 async def _unfinished(
@@ -337,10 +337,10 @@ async def _unfinished(
             if asked.in_series:
                 continue  # it may be what is left of a large backup that is being pruned
         elif started.beside and _is_own(started.cluster, held):
-            if asked.in_series or not _is_old(started):
+            if asked.in_series or not _is_old(archive.process, started):
                 continue
-        elif _is_at_work(started, held.cluster, scheduled=asked.scheduled):
-            if started.host == socket.gethostname() and not started.beside:
+        elif _is_at_work(archive.process, started, held.cluster, scheduled=asked.scheduled):
+            if started.host == archive.process.host and not started.beside:
                 raise QueryError(f"process {started.process} is making a backup there", "55006")
             continue
         folder = await archive.folder(name)
@@ -416,16 +416,6 @@ async def _check_stored(archive: Archive, place: _Place) -> None:
             raise StorageError(message, "55006", hint="Make the backup again.")
 
 
-def _runs(process: int) -> bool:
-    try:
-        os.kill(process, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        return True
-    return True
-
-
 def _planned(
     archive: Archive, usable: Sequence[Backup], hold: str, held: Held, asked: _Asked, *, has_changes: bool
 ) -> tuple[Started, bool]:
@@ -444,8 +434,8 @@ def _planned(
         "" if base is None else base.id,
         hold,
         held.size_bytes,
-        socket.gethostname(),
-        os.getpid(),
+        archive.process.host,
+        archive.process.pid,
         Timeline(held.timeline).between(since, until),
         held.cluster,
         asked.keep_seconds or held.keep_seconds,

@@ -14,6 +14,7 @@ from random import Random
 from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.adapters.upstreams import LibpqUpstreams
+from shardforge.backup.process import Process, this_process
 from shardforge.backup.schedule.job import OpenArchive, open_stored
 from shardforge.backup.standby.source import OpenFollowed, open_source
 from shardforge.cluster.plan import Settings
@@ -40,6 +41,7 @@ class Environment:
 
     # ---- the process -----------------------------------------------------------------------------
 
+    process: Process = field(default_factory=this_process)
     clock: Clock = field(default_factory=SystemClock)
     random: Random = field(default_factory=Random)
     token: Callable[[int], str] = secrets.token_hex

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.adapters import logs
+from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.schedule.job import ScheduledBackups
 from shardforge.backup.standby.follower import Follower
@@ -129,6 +130,11 @@ class Lifecycle:
         """The state of the cluster's backups, while this node is the controller."""
         return None if self._backups is None else self._backups.status()
 
+    async def _open_archive(self, destination: str, key_file: str, create: bool) -> Archive:
+        archive = await self._environment.open_archive(destination, key_file, create)
+        archive.process = self._environment.process
+        return archive
+
     async def _on_announce(self, marks: list[tuple[bytes, int]]) -> None:
         if self.controller is not None:
             await self.controller.splitting.announce(marks)
@@ -177,7 +183,7 @@ class Lifecycle:
             backups = LocalCluster(incarnation.instance)
             backups.serve()
             incarnation.store.start(backups.job())
-            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._environment.open_archive)
+            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
             incarnation.store.start(self._backups.job())
             incarnation.store.start(Follower(incarnation.instance, self._environment.open_followed).job())
             self._sessions.serve(incarnation.instance)

@@ -15,6 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from shardforge.backup.process import Process
 from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
@@ -214,6 +215,7 @@ class SimNode:
         chance = random.Random(world.random.getrandbits(64))
         mirrors = None if machine is None else partial(machine.mirroring, self._place, chance.getrandbits(NAME_BITS))
         return Environment(
+            process=Process(f"{self.address} of {world.cluster_id}", chance.randrange(1, 1 << 22), self.clock.wall_us),
             clock=self.clock,
             random=chance,
             token=lambda size: chance.randbytes(size).hex(),

@@ -34,12 +34,6 @@ from tests.slow import slow_after
 pytestmark = pytest.mark.interpreted
 
 
-@pytest.fixture(autouse=True)
-def _no_backup_is_old(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By this machine's clock the simulated time is long ago, so others' backups would count as given up."""
-    monkeypatch.setattr(creation, "OTHERS_SECONDS", inf)
-
-
 class Stage:
     """A cluster with a place."""
 
@@ -93,7 +87,8 @@ async def the_controller_dies_amid_a_backup(s: Stage) -> None:
     await s.cluster.crash(1)
     [name] = await s.archive.unfinished()
     started = await s.archive.document(f"{name}/started", Started)
-    await s.archive.write(f"{name}/started", replace(started, host="elsewhere", process=4711, scheduled=True))
+    await s.archive.write(f"{name}/started", replace(started, process=4711, scheduled=True))
+    assert started.host == s.cluster[1].node.environment.process.host != s.cluster[2].node.environment.process.host
     await until(lambda: s.status)
     assert (s.status["moments"], s.status["last_error"]["sqlstate"]) == (before["moments"], "42501")
     s.place.refused = ""

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.backup import creation, ownership
+from shardforge.backup import ownership
 from shardforge.backup.archive import Archive
 from shardforge.backup.standby import applying, record, roles
 from shardforge.backup.standby.roles import Roles
@@ -39,12 +39,6 @@ STEPS = (
     (ownership, "inherit"),
 )
 """The durable steps of the commands."""
-
-
-@pytest.fixture(autouse=True)
-def _no_backup_is_old(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By this machine's clock the simulated time is long ago, so others' backups would count as given up."""
-    monkeypatch.setattr(creation, "OTHERS_SECONDS", inf)
 
 
 class Region(Cluster):

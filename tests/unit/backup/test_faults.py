@@ -117,7 +117,7 @@ async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(si
             await super().put(name, data)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(creation, "os", SimpleNamespace(getpid=os.getppid))
+        patch.setattr("shardforge.backup.process.os", SimpleNamespace(getpid=os.getppid))
         with pytest.raises(StorageError, match="full"):
             await site.back_up(Full)
     [name] = await (await site.archive()).unfinished()

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from shardforge.backup import creation, levels, upkeep
+from shardforge.backup import creation, levels, process, upkeep
 from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.cluster import Held, backups_in, newest_protection
 from shardforge.backup.local import LocalCluster
@@ -87,14 +87,8 @@ class Site:
 @pytest.fixture
 def machines(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each backup is made on a machine of its own, so that they do not wait for each other."""
-
-    class Forgetful(set):
-        def add(self, _: object) -> None:
-            """Another process would not know of it."""
-
     numbers = count()
-    monkeypatch.setattr(creation, "_making", Forgetful())
-    monkeypatch.setattr(creation, "socket", SimpleNamespace(gethostname=lambda: f"machine {next(numbers)}"))
+    monkeypatch.setattr(process, "socket", SimpleNamespace(gethostname=lambda: f"machine {next(numbers)}"))
 
 
 # ---- moments ---------------------------------------------------------------------------------------

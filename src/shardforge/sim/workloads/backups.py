@@ -20,6 +20,7 @@ from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection
+from shardforge.backup.process import Process
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import moment_of
 from shardforge.errors import DatabaseError, StorageError
@@ -127,10 +128,17 @@ async def on_this_thread(call: Callable[[], T]) -> T:
     return call()
 
 
+def operator() -> Process:
+    """The process of the commands, on a host of its own."""
+    return Process("operator", 1, TrueTime().now_us)
+
+
 def memory_archive() -> Archive:
     """An archive without backups."""
     tokens = count()
-    return Archive(MemoryPlace(), Header(FORMAT, "place"), Codec(), on_this_thread, lambda: str(next(tokens)))
+    return Archive(
+        MemoryPlace(), Header(FORMAT, "place"), Codec(), on_this_thread, lambda: str(next(tokens)), operator()
+    )
 
 
 class BackedUp:

@@ -26,7 +26,7 @@ from shardforge.backup.state import moment_of
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.clients import Client
-from shardforge.sim.workloads.backups import ACCOUNTS, BackedUp, MemoryPlace, on_this_thread
+from shardforge.sim.workloads.backups import ACCOUNTS, BackedUp, MemoryPlace, on_this_thread, operator
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
 from shardforge.txn.store import Store
@@ -57,13 +57,13 @@ class FlakyPlace(MemoryPlace):
 
     async def archive(self) -> Archive:
         """The place as a process sees it that has just opened it."""
-        return Archive(self, _HEADER, Codec(), on_this_thread, lambda: str(next(self._tokens)))
+        return Archive(self, _HEADER, Codec(), on_this_thread, lambda: str(next(self._tokens)), operator())
 
     def steady_archive(self) -> Archive:
         """The same objects, without the faults."""
         place = MemoryPlace()
         place._objects = self._objects
-        return Archive(place, _HEADER, Codec(), on_this_thread)
+        return Archive(place, _HEADER, Codec(), on_this_thread, process=operator())
 
     async def _reach(self) -> None:
         loop = asyncio.get_running_loop()
