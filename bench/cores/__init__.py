@@ -3,7 +3,4 @@
 Each node has an event loop with a clock of its own (`loop`). The loop whose clock is earliest runs one iteration, and
 its clock moves on by the processor time that this took. Sockets and syncs are not made but priced (`prices`), so a node
 batches as it would on its own core. Logs and RocksDB are real, rows are cached, and clients cost nothing.
-
-An older release runs this package too, as the baseline. So only `traffic` and `machines` may import what that release
-lacks. The baseline has one process, and needs neither.
 """

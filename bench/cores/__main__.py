@@ -43,7 +43,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--sync", type=float, default=0.3, help="milliseconds")
     parser.add_argument("--length", type=float, default=1.0, help="a factor for the transactions of a round")
     parser.add_argument("--rounds", type=int, default=1, help="print the medians of so many")
-    parser.add_argument("--baseline", metavar="PYTHON", help="an interpreter that has another release")
+    parser.add_argument("--baseline", metavar="PYTHON", help="the interpreter in another checkout's environment")
     parser.add_argument("--fixed-prices", action="store_true", help="price the nodes' work, and do not time it")
     parser.add_argument("--callgrind", type=float, default=0, metavar="SLOWDOWN", help="about 30")
     parser.add_argument("--as-baseline", action="store_true", help=argparse.SUPPRESS)
@@ -63,8 +63,10 @@ def options() -> argparse.Namespace:
 def baseline(python: str, loads: Sequence[str]) -> Iterator[Callable[[str], int]]:
     """A function that runs one round of a load on another interpreter's 1:1, and returns the rate."""
     own = ["--as-baseline", "--clusters=1:1", f"--loads={','.join(loads)}"]
-    command = [python, "-m", "bench.cores", *sys.argv[1:], *own]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    interpreter = Path(python).absolute()
+    checkout = next((one for one in interpreter.parents if (one / "bench" / "cores").is_dir()), None)
+    command = [interpreter, "-m", "bench.cores", *sys.argv[1:], *own]
+    with subprocess.Popen(command, cwd=checkout, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
 
         def rate(load: str) -> int:
             print(load, file=process.stdin, flush=True)

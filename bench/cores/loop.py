@@ -277,19 +277,10 @@ class Core(asyncio.AbstractEventLoop):
         return await self.run_in_executor(None, call)
 
     def sync_files(self, descriptors: Sequence[int], done: Callable[[dict[int, OSError]], None]) -> None:
-        self.call_at(self._end_of_syncs(len(descriptors)), done, {})
-
-    def datasync(self, _descriptor: int) -> asyncio.Future[None]:
-        """The port of the baseline."""
-        done = self.create_future()
-        self.call_at(self._end_of_syncs(1), _settle, done, None)
-        return done
-
-    def _end_of_syncs(self, files: int) -> float:
-        for _ in range(files):
+        for _ in descriptors:
             self._pay("sync")
-        self._owed += files * WORK["sync"]
-        return self.now + self._used() + self.world.timing.sync
+        self._owed += len(descriptors) * WORK["sync"]
+        self.call_at(self.now + self._used() + self.world.timing.sync, done, {})
 
     def close(self) -> None:
         """Do nothing: there are no threads to end."""

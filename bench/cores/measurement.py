@@ -9,6 +9,7 @@ from typing import Any
 
 from bench.cores.clients import LOADS, Client, Script
 from bench.cores.cluster import Cluster
+from bench.cores.traffic import for_reading, kinds_of
 
 Metrics = dict[str, Any]
 
@@ -74,25 +75,13 @@ class Measurement:
             received = [data for core, data in world.traffic if core in leaders]
             found["busiest_leader"] = round(max(core.busy - busy[core] for core in leaders) / seconds, 2)
             found["to_leaders"] = _messages(received, done)
-            found["to_leaders_for_reading"] = round(_for_reading(received, traffic) / (done * script.reading_share), 3)
+            found["to_leaders_for_reading"] = round(for_reading(received, traffic) / (done * script.reading_share), 3)
         world.run_until(lambda: all(client.idle for client in clients))
         return found
 
 
 def _messages(traffic: Sequence[bytes], done: int) -> Metrics:
-    if not traffic:
-        return {}
-    from bench.cores.traffic import kinds_of  # the baseline has no traffic, and cannot import this
-
     return {kind: round(total / done, 2) for kind, total in kinds_of(traffic).most_common() if total > done / 200}
-
-
-def _for_reading(to_leaders: Sequence[bytes], traffic: Sequence[bytes]) -> int:
-    if not traffic:
-        return 0
-    from bench.cores.traffic import for_reading
-
-    return for_reading(to_leaders, traffic)
 
 
 def medians(rounds: Sequence[Metrics]) -> Metrics:
