@@ -35,7 +35,6 @@ async def answer() -> None:
     """The node that answers: prints its port, and ends with its input."""
     node = Node(load(flags=FLAGS))
     await node.start()
-    assert node.peering is not None, "started"
     network = node.peering.network
     network.serve("echo", lambda _, body: body)
     network.serve("processor time", lambda _node, _body: repr(time.process_time()).encode())
@@ -49,7 +48,6 @@ async def ask(port: int, options: argparse.Namespace) -> None:
     node = Node(load(flags=FLAGS), seeds=[f"127.0.0.1:{port}"])
     await node.start()
     await node.sessions.serving()
-    assert node.services is not None, "started"
     access = node.services.client
     network = access.network
 

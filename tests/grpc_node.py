@@ -21,8 +21,6 @@ from tests.peers import run, until
 
 
 def gateway_of(node: Node) -> Gateway:
-    assert node.server is not None
-    assert isinstance(node.server.gateway, Gateway)
     return node.server.gateway
 
 
@@ -34,7 +32,6 @@ async def served(config: Config = MEMORY, **options: Any) -> AsyncIterator[tuple
             yield node, client
         folder = gateway_of(node)._folder
         gateway = gateway_of(node)
-        assert node.server is not None
         await until(lambda: not node.sessions.clients)  # a cancelled call ends in the loop's next turns
         assert node.instance is not None
         assert not node.instance.sessions
@@ -83,5 +80,4 @@ async def row_locked(node: Node, client: AsyncClient) -> AsyncIterator[None]:
 
 
 def waiting(node: Node) -> bool:
-    assert node.server is not None
     return any(one.state == "active" and one.query.startswith("UPDATE") for one in node.sessions.clients)

@@ -11,7 +11,7 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
-from shardforge.node import Environment, Node
+from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.shard.leader.watches import Watcher
 from shardforge.sql.session.preparing.scripts import statements
@@ -31,7 +31,7 @@ MEMORY = replace(
 @asynccontextmanager
 async def running_node(config: Config = MEMORY) -> AsyncIterator[Node]:
     """A running node; stopped at the end."""
-    node = Node(config, Environment())
+    node = Node(config)
     await node.start()
     try:
         yield node

@@ -22,6 +22,7 @@ import pytest
 
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
+from shardforge.node import Environment
 from shardforge.sql.session.session import Session
 from tests.e2e.servers import ServerProcess
 from tests.inprocess import run_text
@@ -38,18 +39,11 @@ FORMAT_4 = Path(__file__).parent / "format_4"
 FORMAT_5 = Path(__file__).parent / "format_5"
 
 
-class ClockOfThatDay:
-    """Goes on from the moment at which a release was killed, because slots and commit keys are given up after a day."""
-
-    def __init__(self, release: Path) -> None:
-        real = SystemClock()
-        self.monotonic_ns, self.busy_ns, self.sleep = real.monotonic_ns, real.busy_ns, real.sleep
-        self.spent = real.spent
-        self._behind_us = real.wall_us() - int((release / "killed_at_us").read_text(encoding="ascii"))
-
-    def wall_us(self) -> int:
-        """Microseconds since 1970."""
-        return time.time_ns() // 1000 - self._behind_us
+def go_back_to(release: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let nodes go on from the moment at which a release was killed: slots and commit keys are given up after a day."""
+    behind_ns = time.time_ns() - 1000 * int((release / "killed_at_us").read_text(encoding="ascii"))
+    clock = SystemClock(lambda: time.time_ns() - behind_ns)
+    monkeypatch.setattr("shardforge.node.node.Environment", lambda: Environment(clock=clock))
 
 
 def statements_of(file: Path) -> list[str]:

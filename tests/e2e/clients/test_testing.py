@@ -62,7 +62,6 @@ def remember(made: Cluster, node: int) -> None:
 
 async def remembered(node: Node) -> None:
     """The same, on the nodes' loop: what is closed belongs to it, and changes several times a second."""
-    assert node.host is not None
     since_us = node.clock.monotonic_ns() // 1000
     async with asyncio.timeout(REMEMBER_SECONDS_MAX):
         while node.lifecycle.stale_reads.closed.asked_us <= since_us:

@@ -171,7 +171,7 @@ def test_copies_amid_crashes_and_partitions(seed: int) -> None:
 def every_announcement_is_believed() -> Iterator[None]:
     """The rule of release 0.4.0."""
     with (
-        mutated(Claimant.resume, "if self._claims.holds or", "if True or"),
+        mutated(Claimant._resume, "if self._claims.holds or", "if True or"),
         mutated(Claimant.check, "if addresses:", "if False:"),
         mutated(AddressAnnouncer._on_announce, "not self._network.is_clear(announced.node)", "True"),
     ):

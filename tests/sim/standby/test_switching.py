@@ -18,7 +18,6 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.standby import applying, record, roles
 from shardforge.backup.standby.roles import Roles
 from shardforge.errors import DatabaseError, NetworkError, QueryError
-from shardforge.node.standby import StandbyOperations
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.sim.cluster import end_all
 from shardforge.sim.run import play
@@ -80,14 +79,7 @@ class Region(Cluster):
     @property
     def standby(self) -> Any:
         """The key `standby` of the status."""
-        node = self[self.controller]
-        operations = StandbyOperations(node.instance.live, _Unheard(), lambda: node.instance)
-        return operations.status()["standby"] or {"moment_us": None}
-
-
-class _Unheard:
-    def answer(self, *_: object) -> None:
-        """Only the status is asked for."""
+        return self[self.controller].node.operations.standby.status()["standby"] or {"moment_us": None}
 
 
 def follow(cluster: Roles, delay_seconds: float = 0.0) -> Awaitable[None]:

@@ -52,7 +52,6 @@ def test_a_collector_gets_each_statement(
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", address if by_environment else "http://127.0.0.1:1")
 
     async def test(node: Node) -> None:
-        assert node.server is not None
         node.sessions.log.record_span, stop = start_tracing("1", "" if by_environment else address)
         async with await Wire.connect(node) as client:
             await client.ask(query("ALTER ROLE shardforge PASSWORD 'secret'"))

@@ -92,7 +92,6 @@ async def test_the_late_question_of_one_that_served_changes_nobody_s_mind(three:
     nodes = list(three.nodes.values())
     await until(lambda: all(n.peering and n.peering.book.controller == controller.id for n in nodes))
     before = nodes[controller.id % 3]
-    assert controller.peering is not None
     book = controller.peering.book
     late = AddressBook(book.version + 10**9, before.id, book.nodes, term=book.term - 1)
     body = pack(Poll(late.age, late))

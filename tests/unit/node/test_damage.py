@@ -30,7 +30,6 @@ def on_calm_three(test: Callable[[Three], Awaitable[None]]) -> None:
 
 def spoil(node: Node) -> None:
     """Let the disk lose all rows and definitions of a node."""
-    assert node.host is not None
     for replica in node.host.replicas:
         assert isinstance(replica.machine.engine, MemoryEngine)
         replica.machine.engine.spoiled = frozenset(key for key in replica.machine.engine.pairs if key.startswith(b"v"))
@@ -58,7 +57,6 @@ async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
     spoil(node)
     await run(session, "CREATE TABLE u AS SELECT * FROM t WHERE b = 2")
     assert await run(session, "SELECT a FROM u") == [(1,)]
-    assert node.host is not None
     await until(lambda: all(replica.damage is None for replica in node.host.replicas))
     assert node.instance is served, "it goes on serving"
     assert node.host.find(META_SHARD).led_term

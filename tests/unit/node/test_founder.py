@@ -23,14 +23,11 @@ def node_in(path: Path) -> Node:
 async def test_a_founder_whose_replicas_were_removed_starts_without_them(tmp_path: Path):
     first = node_in(tmp_path / "data")
     await first.start()
-    assert first.host is not None
-    assert first.peering is not None
     for replica in first.host.replicas:
         await first.peering._remove(replica.id)
     await first.stop()
     again = node_in(tmp_path / "data")
     await again.start()
-    assert again.host is not None
     assert not again.host.replicas
     assert again.instance is None, "it serves nobody from a cluster of its own"
     await again.stop()

@@ -82,7 +82,6 @@ async def test_without_a_majority_a_node_reads_only(three: Three):
     await until(lambda: not cut.metrics()["read_only"])
     three.fabric.isolate(cut.id)
     await until(lambda: cut.metrics()["read_only"])
-    assert cut.operations is not None
     status = await cut.operations.status()
     metrics = cut.metrics()
     assert status["read_only"]
@@ -112,9 +111,7 @@ async def test_a_snapshot_is_counted_at_both_ends(three: Three):
     await until(lambda: controller_node.controller is not None)
     controller, other = controller_node.controller, controller_node.id % 3 + 1
     assert controller is not None
-    assert controller_node.host is not None
     taker = three.nodes[other]
-    assert taker.host is not None
     shard = controller_node.host.replicas[1]
     at_first = (
         controller_node.metrics()["snapshots_sent_total"],

@@ -94,7 +94,6 @@ async def test_the_catalog_is_made_anew_of_its_copy_and_its_log(tmp_path: Path) 
     spoil_catalog(tmp_path)
     async with running_node(on_disk(tmp_path)) as node:
         assert await has_everything(node)
-        assert node.host is not None
         assert "made anew of their copy" in node.host.repaired[0]
         assert not node.host.frozen
 
@@ -111,7 +110,6 @@ async def test_files_and_copy_damaged_in_different_places_have_everything(tmp_pa
 async def test_damage_that_a_running_node_meets_is_mended_at_once(tmp_path: Path) -> None:
     await fill(tmp_path)
     async with running_node(on_disk(tmp_path)) as node:
-        assert node.host is not None
         meta = node.host.meta
         spoil_catalog(tmp_path)
         meta.machine.engine.damage = DamageError("data is damaged: as the background reading found")  # type: ignore[misc]
@@ -142,7 +140,6 @@ async def test_definitions_that_are_lost_are_named_and_the_others_are_read(tmp_p
             for statement in (f"DELETE FROM {min(left)}", "CREATE TABLE another (id int)"):
                 error = await failure(session, statement)
                 assert (error.sqlstate, "salvage" in error.hint) == ("25006", True)
-            assert node.host is not None
             assert largest.name in node.host.frozen[META_SHARD].reason
 
 
@@ -171,7 +168,6 @@ async def test_a_description_is_made_anew_from_other_files(
         spoil(tmp_path / f"{name}.copy")
     async with running_node(on_disk(tmp_path)) as node:
         assert await run(session_of(node), "UPDATE t SET id = 2 RETURNING id") == [(2,)]
-        assert node.host is not None
         assert all(any(name in told for told in node.host.repaired) for name in names)
 
 

@@ -1,7 +1,6 @@
 """A data directory that release 0.3.0 left when it was killed opens whole, and its backup is restored whole."""
 
 import asyncio
-from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -11,10 +10,10 @@ from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
-from shardforge.node import Environment, Node
+from shardforge.node import Node
 from shardforge.versions import NEWEST
 from tests.e2e.replication.slots import SlotReader
-from tests.golden.releases import FORMAT_2, FORMAT_3, ClockOfThatDay, check_answers, unpack, unpacked
+from tests.golden.releases import FORMAT_2, FORMAT_3, check_answers, go_back_to, unpack, unpacked
 from tests.inprocess import run, running_node, session_of
 
 
@@ -39,7 +38,7 @@ def check_what_backups_leave_out(node: Node) -> None:
 
 
 async def test_every_object_of_the_data_directory_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.inprocess.Environment", partial(Environment, clock=ClockOfThatDay(FORMAT_3)))
+    go_back_to(FORMAT_3, monkeypatch)
     config, file = unpacked(FORMAT_3, tmp_path), tmp_path / "data" / "cluster" / "node.toml"
     async with running_node(config) as node:
         await check_answers(session_of(node), FORMAT_2)

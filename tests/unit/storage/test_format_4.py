@@ -1,7 +1,6 @@
 """A data directory that release 0.4.0 left when it was killed opens whole, and its backup is restored whole."""
 
 import asyncio
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,10 +9,10 @@ from shardforge.backup import recovery
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
-from shardforge.node import Environment, Node
+from shardforge.node import Node
 from shardforge.versions import NEWEST
 from tests.e2e.replication.slots import SlotReader
-from tests.golden.releases import FORMAT_2, FORMAT_3, FORMAT_4, ClockOfThatDay, check_answers, unpack, unpacked
+from tests.golden.releases import FORMAT_2, FORMAT_3, FORMAT_4, check_answers, go_back_to, unpack, unpacked
 from tests.inprocess import run, running_node, session_of
 from tests.unit.storage.test_format_3 import check_what_backups_leave_out
 
@@ -37,7 +36,7 @@ def steps_in_the_slot(node: Node) -> list[tuple[str, ...]]:
 
 
 async def test_every_object_of_the_data_directory_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.inprocess.Environment", partial(Environment, clock=ClockOfThatDay(FORMAT_4)))
+    go_back_to(FORMAT_4, monkeypatch)
     config, file = unpacked(FORMAT_4, tmp_path), tmp_path / "data" / "cluster" / "node.toml"
     async with running_node(config) as node:
         await check_every_object(node)

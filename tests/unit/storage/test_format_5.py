@@ -5,7 +5,6 @@ import json
 import sys
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,10 +19,10 @@ from shardforge.backup.standby.record import read_record
 from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import moment_of
-from shardforge.node import Environment, Node
+from shardforge.node import Node
 from shardforge.versions import NEWEST
 from tests.golden.format_5.record import DIARY, KEY
-from tests.golden.releases import FORMAT_4, FORMAT_5, ClockOfThatDay, check_answers, unpack, unpacked
+from tests.golden.releases import FORMAT_4, FORMAT_5, check_answers, go_back_to, unpack, unpacked
 from tests.inprocess import failure, run, running_node, session_of
 from tests.three_nodes import until
 
@@ -35,7 +34,7 @@ finds_the_place = pytest.mark.skipif(sys.platform != "linux", reason="the stored
 
 @pytest.fixture(autouse=True)
 def on_that_day(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.inprocess.Environment", partial(Environment, clock=ClockOfThatDay(FORMAT_5)))
+    go_back_to(FORMAT_5, monkeypatch)
     monkeypatch.chdir(tmp_path)
 
 

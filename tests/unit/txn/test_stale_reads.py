@@ -109,7 +109,6 @@ def followed(test: Callable[[Session, Session, Node, Node], Awaitable[None]]) ->
 
 
 def stale_reads_of(node: Node) -> StaleReads:
-    assert node.lifecycle is not None
     return node.lifecycle.stale_reads
 
 

@@ -129,7 +129,6 @@ async def test_tls_by_alpn(tmp_path: Path) -> None:
 
 async def test_the_cluster_is_told_and_changed() -> None:
     async def body(node: Node, client: AsyncClient) -> None:
-        assert node.operations is not None
         assert (await client.status())["cluster_id"] == (await node.operations.status())["cluster_id"]
         assert "shardforge_build_info{" in await client.metrics()
         assert (await failure(client.leave(9))).message == "there is no node 9 in the cluster"
@@ -166,7 +165,6 @@ async def test_health_and_reflection(node: Node, client: AsyncClient) -> None:
         assert raw.value.code() is grpc.StatusCode.NOT_FOUND
         watch = health.Watch(health_pb2.HealthCheckRequest())
         assert (await watch.read()).status == serving
-        assert node.server is not None
         instance, node.sessions.instance = node.sessions.instance, None
         assert (await watch.read()).status == health_pb2.HealthCheckResponse.NOT_SERVING
         node.sessions.instance = instance
@@ -186,7 +184,6 @@ async def test_health_and_reflection(node: Node, client: AsyncClient) -> None:
 @given_by(check)
 async def test_a_node_that_serves_no_more_says_so(node: Node, client: AsyncClient) -> None:
     await client.execute("SELECT 1")
-    assert node.server is not None
     node.sessions.serving_seconds = 0.1
     async with row_locked(node, client):
         task = await blocked(client)

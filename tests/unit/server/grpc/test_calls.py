@@ -300,7 +300,6 @@ async def test_too_large_a_result_changes_nothing(node: Node, client: AsyncClien
 
 @given_by(check)
 async def test_a_cancelled_call_is_rolled_back(node: Node, client: AsyncClient) -> None:
-    assert node.server is not None
     calls = node.sessions.clients
     async with row_locked(node, client):
         ends = ["cancel", "timeout", "close", "statement_timeout"]
@@ -350,7 +349,6 @@ async def test_calls_cancelled_at_any_moment_leave_nothing(node: Node, client: A
 
 @given_by(check)
 async def test_every_call_is_answered_when_a_node_ceases_to_serve(node: Node, client: AsyncClient) -> None:
-    assert node.server is not None
     sessions, instance = node.sessions, node.instance
     await client.execute("CREATE TABLE t (id serial PRIMARY KEY, n int)")
     sessions.serving_seconds = 0.01

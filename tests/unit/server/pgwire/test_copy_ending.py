@@ -75,7 +75,6 @@ async def test_what_does_not_belong_to_a_copy_ends_the_connection(
 async def test_a_shutdown_is_told_once(node: Node, *, way: str, block: bool) -> None:
     client = await Wire.connect(node)
     await begin(client, way, block=block)
-    assert node.server is not None
     draining = asyncio.create_task(node.server.drain(0.2))
     assert await client.rest() == [SHUT_DOWN]
     await draining
@@ -87,7 +86,6 @@ async def test_a_copy_that_waits_for_rows_is_not_idle(node: Node, *, way: str) -
     client = await Wire.connect(node)
     for setting in ("idle_session_timeout", "idle_in_transaction_session_timeout"):
         await client.ask(query(f"SET {setting} = 60000"))
-    assert node.server is not None
     (connection,) = node.server.connections
     conversation = connection.conversation
     assert conversation is not None

@@ -73,7 +73,6 @@ async def test_no_commit_is_told_wrongly() -> None:
 
 async def test_a_connection_that_waits_for_a_lock_ends_too() -> None:
     async with running_node() as node:
-        assert node.server is not None
         session = session_of(node)
         await run_sql(session, "CREATE TABLE t (id int PRIMARY KEY)")
         await run_sql(session, "INSERT INTO t VALUES (1)")

@@ -52,7 +52,6 @@ async def test_nothing_is_sent_before_it_is_asked_for(node: Node) -> None:
 async def test_nothing_comes_after_the_last_word(node: Node) -> None:
     async with await Wire.connect(node) as client:
         client.send(SLOW)
-        assert node.server is not None
         (connection,) = node.server.connections
         talk = connection.conversation
         assert talk is not None

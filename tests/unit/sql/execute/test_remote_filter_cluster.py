@@ -55,7 +55,6 @@ class Sent:
 def without_a_replica(made: Cluster) -> int:
     """The node that lacks the data's shard, once the controller leads that and has resolved its intents."""
     node = made._running[made.serving]
-    assert node.operations is not None
     deadline = time.monotonic() + SETTLED_SECONDS_MAX
     while True:
         status = made._do(node.operations.status())

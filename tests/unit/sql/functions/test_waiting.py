@@ -107,7 +107,6 @@ async def connect(node: Node) -> asyncpg.Connection:
 async def test_others_go_on_and_it_is_interrupted() -> None:
     async with running_node() as node:
         sleeper, other = await connect(node), await connect(node)
-        assert node.server is not None
         connections = node.server.connections
         pid = await sleeper.fetchval("SELECT pg_backend_pid()")
         for sql in ("SELECT pg_sleep(1000)", "SELECT 1 FROM pg_sleep_for('1 hour')"):

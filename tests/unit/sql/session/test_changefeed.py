@@ -177,7 +177,6 @@ async def test_a_feed_that_meets_damage_goes_on_where_another_node_leads(
     node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It scans versions of the past, so it reads files that nobody else may have read for long."""
-    assert node.host is not None, "running"
     damages: list[DamageError] = []
 
     async def replaced(self: Leader, damage: DamageError) -> None:

@@ -147,7 +147,6 @@ async def test_a_client_that_does_not_read_holds_a_bounded_amount(loop: str) -> 
         reader, writer = await asyncio.open_connection(*node.address, limit=1024)
         writer.write(startup() + backend.message(b"Q", b"LISTEN a\0"))
         await reader.readuntil(b"LISTEN\0Z\0\0\0\5I")
-        assert node.server is not None
         stuck = next(c for c in node.server.connections if c.conversation and c.conversation.session.channels.listening)
         sent = 0
         while stuck.terminated is None:
