@@ -38,7 +38,7 @@ class State(NamedTuple):
 def fail_after(files: SimFiles, operations: int) -> None:
     """Let that many operations succeed, and no further one."""
     made = count()
-    files.fails = lambda: errno.EIO if next(made) >= operations else None
+    files.fails = lambda _: errno.EIO if next(made) >= operations else None
 
 
 def sync(log: RaftLog, files: SimFiles, aside: bool) -> None:
@@ -177,5 +177,5 @@ def crash(log: RaftLog, files: SimFiles, operation: int, aside: bool, reachable:
     except StorageError as error:
         if error.sqlstate == "XX001":
             raise
-    files.fails = lambda: None
+    files.fails = lambda _: None
     return files.after_crash("disk") if power else files

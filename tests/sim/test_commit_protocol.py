@@ -14,7 +14,7 @@ import pytest
 from shardforge.raft.state import Raft
 from shardforge.shard.calls.locks import LockWaitPolicy
 from shardforge.shard.client.client import Shard
-from shardforge.shard.disk.files import MemoryFiles
+from shardforge.shard.disk.files import DiskFiles
 from shardforge.shard.disk.split import Division
 from shardforge.shard.leader import commits, endings, locking, reads, reclaim, validation
 from shardforge.shard.leader.commits import Decision
@@ -38,7 +38,7 @@ from shardforge.txn.transaction import Transaction
 from tests.sim import commit_scenes as scenes
 from tests.sim.mutation import mutated
 
-COMMIT, FORK = Transaction.commit, MemoryFiles.fork
+COMMIT, FORK = Transaction.commit, DiskFiles.fork
 PREWRITE, ALLOCATE = "call_all(calls, self._prewritten)", "self._coordinator.oracle.allocate"
 PENDING = "self.leader.pending.commits.get(self._holder.txn)"
 WITHOUT_A_PREWRITE = PENDING, f"{PENDING} or PendingCommit(self._holder.txn, 0, [])"
@@ -59,7 +59,7 @@ async def _count_in_memory(leader: Leader, starts: list[int], lock_epoch: int) -
     leader.machine.ledger = leader.machine.ledger.joined(Ledger(missed=dict.fromkeys(starts, lock_epoch)))
 
 
-def _fork_without_records(files: MemoryFiles, division: Division, engine: MemoryEngine) -> Any:
+def _fork_without_records(files: DiskFiles, division: Division, engine: MemoryEngine) -> Any:
     return FORK(files, division, MemoryEngine({key: value for key, value in engine.pairs.items() if key[:1] != b"c"}))
 
 
@@ -218,7 +218,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     ),
     "records do not follow their row": (
         scenes.a_split_moves_the_anchor_of_an_intent,
-        patch.object(MemoryFiles, "fork", _fork_without_records),
+        patch.object(DiskFiles, "fork", _fork_without_records),
     ),
     # A split waits for no commit. It ends the tenure, and the log refuses keys of another shard.
     "a split during commits": (

@@ -14,16 +14,17 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.disk.files import MemoryFiles
 from shardforge.shard.disk.full_disk import Room
 from shardforge.shard.host.host import Host
-from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.repair import Repair
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sim import faults
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.basic import WORKLOADS
 from shardforge.storage.engine import Engine
+from shardforge.storage.files import NoSpaceError
+from shardforge.storage.wal.log import RaftLog
+from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed
 
@@ -60,33 +61,18 @@ def test_a_build_that_makes_a_member_anew_before_its_group_removed_it_is_noticed
         assert_noticed(minutes=0.03, workload="counter", faults=("damage",), by="replicas stay at")
 
 
-def _open_as_it_is(files: MemoryFiles) -> tuple[Engine, ShardLog]:
-    failed, log = files.engine.closed, files.log
-    engine, opened = _open_files(files)
-    if not failed:
-        return engine, opened
-    files.log = log
-    # The system takes for written what it could not write. Data newer than the log would give the loss away.
-    log.sync = engine.flush = lambda: None
-    lose = engine.crash
-    engine.crash = lambda _kept: lose()
-    return engine, log
-
-
-_open_files = MemoryFiles.open
-
-
 async def _two_disks_fail_and_then_the_power(cluster: Cluster) -> None:
     client = await cluster.session(1)
     await client.run("CREATE TABLE t (id int PRIMARY KEY)")
-    cluster.world.broken |= {2: errno.EIO, 3: errno.EIO}
+    cluster.world.failing = dict.fromkeys((2, 3), {"sync": errno.EIO}.get)
     first = client.start("INSERT INTO t VALUES (1)")
     await until(lambda: all(cluster[node].host.find(1).failure for node in (2, 3)))
-    cluster.world.broken.clear()
+    cluster.world.failing.clear()
     await first
     await (await cluster.session(1)).run("INSERT INTO t VALUES (2)")
     await cluster.crash(1)
     await cluster.restart(2, 3)
+    assert not cluster[2].host.lost | cluster[3].host.lost, "a log is lost"
     assert await (await cluster.session(2)).value("SELECT count(*) FROM t WHERE id = 2"), "an acknowledged row is lost"
 
 
@@ -97,7 +83,8 @@ def test_what_a_failed_sync_left_is_not_taken_for_durable() -> None:
 @pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_build_that_takes_what_a_failed_sync_left_for_durable_is_noticed() -> None:
-    with patch.object(MemoryFiles, "open", _open_as_it_is), pytest.raises(AssertionError, match="row is lost"):
+    trusting = mutated(RaftLog._recover, " or not settled", "")
+    with trusting, pytest.raises(AssertionError, match="log is lost"):
         run_scene(_two_disks_fail_and_then_the_power, shards=1)
 
 
@@ -138,7 +125,7 @@ def test_a_commit_waits_until_a_majority_has_room_for_it() -> None:
 async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> Any:
     try:
         return await work()
-    except OSError:
+    except NoSpaceError:
         return None
 
 

@@ -79,7 +79,7 @@ def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt() -> None:
         client, node = await cluster.session(1), cluster[3]
         await client.run("CREATE TABLE t (id int PRIMARY KEY)")
         await cluster.crash(3)
-        copy = node.disk.after_crash()
+        copy = node.disk.crash()
         await cluster.restart(3)
         await client.run(*(f"INSERT INTO t VALUES ({number})" for number in range(8)))
         await asyncio.sleep(0.5)

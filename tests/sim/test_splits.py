@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.shard.disk.files import MemoryFiles, ShardFiles
+from shardforge.shard.disk.files import DiskFiles, ShardFiles
 from shardforge.shard.disk.split import Division
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.state.application import Application
@@ -60,10 +60,10 @@ def test_a_node_that_misses_a_shard_leaves_leading_to_others() -> None:
     assert not report.violations, report
 
 
-_fork = MemoryFiles.fork
+_fork = DiskFiles.fork
 
 
-def _fork_what_was_flushed(files: MemoryFiles, division: Division, engine: Engine) -> ShardFiles | None:
+def _fork_what_was_flushed(files: DiskFiles, division: Division, engine: Engine) -> ShardFiles | None:
     assert isinstance(engine, MemoryEngine)
     return _fork(files, division, MemoryEngine(dict(engine._flushed)))
 
@@ -71,7 +71,7 @@ def _fork_what_was_flushed(files: MemoryFiles, division: Division, engine: Engin
 @pytest.mark.mutant
 @pytest.mark.interpreted
 def test_a_child_from_before_its_checkpoint_is_noticed() -> None:
-    with patch.object(MemoryFiles, "fork", _fork_what_was_flushed):
+    with patch.object(DiskFiles, "fork", _fork_what_was_flushed):
         assert_noticed(0, workload="append", faults=("split", "weather"), by="replicas differ")
 
 

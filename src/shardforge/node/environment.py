@@ -32,6 +32,8 @@ from shardforge.shard.replica.context import ReplicaOptions
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.sql.bulk.workers import Launcher
+from shardforge.storage.engines import Engines
+from shardforge.storage.files import OS_FILES, Files
 from shardforge.txn.hosts import report_failure
 
 
@@ -65,6 +67,11 @@ class Environment:
 
     # ---- storage ---------------------------------------------------------------------------------
 
+    files: Files = OS_FILES
+    engines: Engines | None = None
+    """They lie in the data directory, whichever engine is configured. None: RocksDB does, and memory has none."""
+    writes_logs: bool = True
+    """Whether the messages of this process go to files in the data directory."""
     disk: MemoryDisk = field(default_factory=MemoryDisk)
     """It takes the place of the data directory under the memory engine."""
     open_mirrors: Callable[[Host], Mirroring] | None = None

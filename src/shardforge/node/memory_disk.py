@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from random import Random
 
 from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
@@ -25,10 +24,9 @@ class MemoryDisk:
     version: VersionState = field(default=VersionState.at(OLDEST))
     shards: Shelf = field(default_factory=dict)
 
-    def after_crash(self, chance: Random | None = None) -> MemoryDisk:
-        """A copy with what is durable. By `chance`, each engine keeps some of its later writes too."""
+    def after_crash(self) -> MemoryDisk:
+        """A copy with what is durable."""
         shards: Shelf = {}
         for shard, files in self.shards.values():
-            kept = 0 if chance is None else chance.randint(0, files.engine.unflushed_count)
-            shards[shard.id] = shard, MemoryFiles(files.engine.crash(kept), files.log.crash(), shards)
+            shards[shard.id] = shard, MemoryFiles(files.engine.crash(), files.log.crash(), shards)
         return replace(self, shards=shards)

@@ -95,6 +95,7 @@ class Parts:
             environment.on_failure,
             memory,
             jobs,
+            environment.engines,
         )
         if environment.open_mirrors is not None:
             mirroring = environment.open_mirrors(host)

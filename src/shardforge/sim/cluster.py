@@ -27,8 +27,7 @@ from shardforge.node import Environment, Founding, Node
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.lifecycle import Lifecycle
-from shardforge.node.membership.record import SupersededError
-from shardforge.node.memory_disk import MemoryDisk
+from shardforge.node.membership.record import SupersededError, read_record
 from shardforge.rpc.calls import Method, packed, unpacked
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.begun import Begun
@@ -38,7 +37,9 @@ from shardforge.shard.leader.service import TenureCounters
 from shardforge.shard.services import ShardServices
 from shardforge.shard.sharing.machine import NAME_BITS
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
+from shardforge.sim.disks import SimDisk, SimMemoryDisk, SimRocksDisk, scrub
 from shardforge.sim.driver import Driver
+from shardforge.sim.files import SimFiles
 from shardforge.sim.machines import SimMachine, first_process
 from shardforge.sim.network import SimNetwork
 from shardforge.sim.sessions import SimSessions
@@ -49,10 +50,10 @@ from shardforge.sim.world import SimBlocking, SimClock, World
 from shardforge.sql.bulk.workers import Launcher
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
-from shardforge.storage.damage import DamageError
+from shardforge.storage.layout import CLUSTER_FILE, DataDirectory
 from shardforge.txn.hosts import replica_options
 from shardforge.txn.store import Store
-from shardforge.versions import NEWEST, ClusterVersion, VersionState
+from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -88,12 +89,14 @@ def founding_shards(count: int, nodes: int) -> list[ShardDescriptor]:
     return initial_shards(count, [NodeId(n + 1) for n in range(min(FACTOR, nodes))])
 
 
-def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing: bool) -> Config:
+def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing: bool, rocksdb: bool) -> Config:
     config = Config()
     stream_size = 1 if streaming else config.sql.transaction_stream_size
     return replace(
         config,
-        storage=replace(config.storage, engine="memory", gc_retention_sec=GC_RETENTION_SECONDS),
+        storage=replace(
+            config.storage, engine="rocksdb" if rocksdb else "memory", gc_retention_sec=GC_RETENTION_SECONDS
+        ),
         replication=replace(
             config.replication,
             factor=FACTOR,
@@ -115,7 +118,7 @@ def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing:
             transaction_row_locks=int(escalating),
             auto_analyze=analyzing,
         ),
-        columns=replace(config.columns, enabled=False),  # it works on threads
+        columns=replace(config.columns, enabled=rocksdb),  # it has threads and real files too
     )
 
 
@@ -136,6 +139,7 @@ class SimNode:
         processes: int = 1,
         streaming: bool = False,
         analyzing: bool = False,
+        rocksdb: bool = False,
         shards: Sequence[ShardDescriptor] = (),
         settings: Settings = SETTINGS,
         configure: Callable[[Config], Config] = lambda config: config,
@@ -147,16 +151,24 @@ class SimNode:
         `processes`: so many nodes share each machine. The machines' first processes have the lowest numbers.
         `streaming`: every transaction is so large that its writes do not wait for its commit.
         `analyzing`: statistics are renewed in the background.
+        `rocksdb`: its engines are real, and so the run is not exact.
         `shards`: the cluster begins with these, each on its voters.
         `version`: the cluster begins at this one.
         `seeds`: the node is no founder, and joins the members at these addresses as a machine of its own.
         """
         self.id = NodeId(number)
         self.address = f"node{number}:{PORT}"
-        self.disk = MemoryDisk(self.address)
+        files = SimFiles(self.address, world.random)
+        self.disk: SimDisk = SimRocksDisk(files) if rocksdb else SimMemoryDisk(files)
         escalating = streaming and number % 2 == 1  # so that locks on spans meet each other, and row locks too
         self.config = configure(
-            _config(asynchronous=asynchronous, streaming=streaming, escalating=escalating, analyzing=analyzing)
+            _config(
+                asynchronous=asynchronous,
+                streaming=streaming,
+                escalating=escalating,
+                analyzing=analyzing,
+                rocksdb=rocksdb,
+            )
         )
         """The configuration file, which the node reads at a start and at a reload."""
         self.agent = NodeAgent
@@ -204,28 +216,36 @@ class SimNode:
         self.sessions = SimSessions(self.node.sessions)
 
     def _read_config(self) -> Config:
-        cluster = self.config.cluster
+        cluster, path = self.config.cluster, str(self.disk.directory.path)
         observer = cluster.observer or self.id in self._founding.observers
         return replace(
-            self.config, cluster=replace(cluster, node_id=self.id, bind_address=self.address, observer=observer)
+            self.config,
+            cluster=replace(
+                cluster, node_id=self.id, bind_address=self.address, observer=observer, data_directory=path
+            ),
         )
 
     def _environment(self) -> Environment:
-        world, machine = self._world, self._machine
+        world, machine, disk = self._world, self._machine, self.disk
+        disk.files.fails = partial(world.disk_error, self.id)
         chance = random.Random(world.random.getrandbits(64))
-        mirrors = None if machine is None else partial(machine.mirroring, self._place, chance.getrandbits(NAME_BITS))
+        mirrors = (
+            None if machine is None else partial(machine.mirroring, self._place, chance.getrandbits(NAME_BITS), disk)
+        )
         return Environment(
             process=Process(f"{self.address} of {world.cluster_id}", chance.randrange(1, 1 << 22), self.clock.wall_us),
             clock=self.clock,
             random=chance,
             token=lambda size: chance.randbytes(size).hex(),
-            open_threads=partial(SimBlocking, world, self.id),
             workers=Launcher(partial(SimWorker, world)),
+            open_threads=partial(SimBlocking, world, self.id, disk.files),
             read_config=self._read_config,
             open_network=self._open_network,
             listen=self._listen,
             upstreams=SimUpstreams(world),
-            disk=self.disk,
+            files=disk.files,
+            engines=disk,
+            writes_logs=False,
             open_mirrors=mirrors,
             open_archive=lambda place, _key_file, _create: world.places[place](),
             open_followed=lambda place, _key_file: world.places[place](),
@@ -309,17 +329,19 @@ class SimNode:
     @property
     def version(self) -> VersionState:
         """The cluster's version on the node's disk."""
-        return self.disk.version
+        directory = self.disk.directory
+        is_new = not directory.files.exists(directory.path / CLUSTER_FILE)
+        return VersionState.at(OLDEST) if is_new else directory.version
 
     @property
     def key(self) -> ClusterKey:
         """The cluster key on the node's disk."""
-        return self.disk.key
+        return ClusterKey(*DataDirectory.key_in(self.disk.directory.path, self.disk.files))
 
     @property
     def record(self) -> Record:
         """The claims on the node's disk."""
-        return self.disk.record
+        return read_record(self.disk.directory)
 
     def session(self, instance: Instance | None = None) -> Session:
         """A new session of the superuser, on a node that has an instance."""
@@ -406,8 +428,10 @@ class SimNode:
         if node.parts is not None:
             with nullcontext() if self._machine is None else self._machine.crashing(self._place):
                 node.parts.kill()
-        self.take_disk_of(self, self.address)
+        disk, self.disk = self.disk, self.disk.crash()
+        disk.files.fails = lambda _: None
         dying = asyncio.create_task(_clear_up(node, life, work))
+        dying.add_done_callback(lambda _: disk.close())
         self._dying.add(dying)
         dying.add_done_callback(self._dying.discard)
 
@@ -420,14 +444,15 @@ class SimNode:
 
     def take_disk_of(self, node: SimNode, address: str) -> None:
         """Have what a crash would leave of a node's disk now, and an address, from the next start on."""
-        self.disk = node.disk.after_crash(self._world.random)
-        self.address = self.disk.name = address
+        self.disk.close()
+        self.disk, self.address = node.disk.copy(address), address
 
     def copy_to(self, host: str) -> SimNode:
         """A node that does not run yet, on another host, with what a crash would leave of this one's disk now."""
         twin = copy.copy(self)
         twin._life = twin._machine = None
-        twin.take_disk_of(self, f"{host}:{PORT}")
+        twin.address = f"{host}:{PORT}"
+        twin.disk = self.disk.copy(twin.address)
         self._twin = twin
         return twin
 
@@ -436,15 +461,17 @@ class SimNode:
         twin, self._twin = self._twin, None
         if twin is not None:
             await twin.crash()
+            twin.disk.close()
 
     def spoil(self, shard: ShardId, *, log: bool, compacted: bool) -> None:
         """Let the disk lose bytes of a replica: of its log, or of a value, which a compaction may have read."""
-        files = self.disk.shards[shard][1]
+        replica = self.node.host.find(shard)
+        assert replica is not None, "here"
         if log:
-            files.log.damage = DamageError("the log is damaged")
-        elif files.engine.pairs:
-            files.engine.spoiled = frozenset((self._world.random.choice(files.engine.pairs.keys()),))
-            files.engine.compacted_damage = compacted
+            self.disk.spoil_log(shard)
+            scrub(replica.machine.log.checks())
+        else:
+            self.disk.spoil_engine(replica.machine.engine, compacted=compacted)
 
 
 async def _clear_up(node: Node, life: asyncio.Task[None] | None, work: Sequence[asyncio.Future[Any]]) -> None:
@@ -460,3 +487,4 @@ async def end_all(nodes: Sequence[SimNode]) -> None:
         await node.crash()
     for node in nodes:
         await node.cleared_up()
+        node.disk.close()

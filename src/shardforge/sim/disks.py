@@ -10,23 +10,32 @@ from __future__ import annotations
 import shutil
 import tempfile
 from abc import abstractmethod
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 
+from shardforge.errors import StorageError
 from shardforge.sim.files import SimFiles
+from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.engines import Engines, RocksEngines
 from shardforge.storage.file_sets import MEMORY, Export, Import, MemoryExport, MemoryImport
 from shardforge.storage.files import no_space
+from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine_folders import DATA
 from shardforge.storage.rocksdb.errors import failure
+from shardforge.storage.rocksdb.memory import SharedMemory
+from shardforge.storage.rocksdb.mirror import RocksMirror
 from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksImport
 from shardforge.storage.wal.format import unpack_mark
 from shardforge.storage.wal.recovery import MARK_NAME, segment_name
+
+ROCKSDB_BYTES = 4 << 20
+"""The block cache of a node, and as much for its memtables."""
 
 
 class SimDisk(Engines):
@@ -44,12 +53,17 @@ class SimDisk(Engines):
     def spoil_engine(self, engine: Engine, *, compacted: bool) -> None:
         """Lose some bytes of an engine's data. `compacted`: a compaction reads them."""
 
-    def spoil_log(self, folder: Path) -> None:
+    @property
+    def directory(self) -> DataDirectory:
+        """The data directory without its lock, to be read from outside the node."""
+        return DataDirectory(self.files.mount / "simulated", -1, self.files)
+
+    def spoil_log(self, shard: int, *, header: bool = False) -> None:
         """Damage a durable byte of a log. Its mark is stored first, or damage at its end would pass for a torn tail."""
-        files = self.files
+        files, folder = self.files, self.directory.shard(shard).wal
         files.write_back(folder / MARK_NAME)
         if mark := unpack_mark(files.read(folder / MARK_NAME)):
-            files.flip(folder / segment_name(mark.sequence), files.random.randrange(mark.offset))
+            files.flip(folder / segment_name(mark.sequence), 0 if header else files.random.randrange(mark.offset))
 
     def crash(self) -> SimDisk:
         """Return the disk that the next start finds. Whatever the dying process still writes goes to this one."""
@@ -89,7 +103,7 @@ class _FolderEngine(MemoryEngine):
         if not self._files.measure(self.content.folder).free:
             raise no_space()
         try:
-            self._files.check()
+            self._files.check("grow")
         except OSError as error:
             raise failure(error, "flush data") from error
         super().flush()
@@ -152,6 +166,7 @@ class SimMemoryDisk(SimDisk):
 
     def export(self, engine: Engine, folder: Path) -> Export:
         """The engine's pairs as one file."""
+        self.files.check("create")
         return MemoryExport(engine)
 
     def receive(self, folder: Path) -> Import:
@@ -164,21 +179,28 @@ class SimMemoryDisk(SimDisk):
 
 
 class SimRocksDisk(SimDisk):
-    """A disk with real RocksDB, in a folder of its own below `scratch`. Its files neither fail nor fill the disk."""
+    """A disk with real RocksDB in a temporary folder. The columnar copy, spills and workers' files lie there too.
+
+    These real files neither fail nor fill the disk.
+    """
 
     kind = ROCKSDB
 
-    def __init__(self, files: SimFiles, rocks: RocksEngines, scratch: Path) -> None:
+    def __init__(self, files: SimFiles) -> None:
         super().__init__(files)
-        self._rocks = rocks
-        self._root = Path(tempfile.mkdtemp(dir=scratch))
+        self._memory = SharedMemory(ROCKSDB_BYTES, ROCKSDB_BYTES)
+        self._rocks = RocksEngines(self._memory, "lz4")
+        self._temporary = tempfile.TemporaryDirectory(prefix="shardforge-sim-", ignore_cleanup_errors=True)
+        self._root = files.mount = Path(self._temporary.name)
+        self.directory.path.mkdir()
         self._contents: dict[int, Path] = {}
         self._opened_in: dict[Path, Path] = {}
         self._engines: list[Engine] = []
 
     def copy(self, name: str) -> SimDisk:
         """Each engine keeps what it has in files."""
-        copy = SimRocksDisk(self.files.after_crash(name), self._rocks, self._root.parent)
+        copy = SimRocksDisk(self.files.after_crash(name))
+        shutil.copytree(self.directory.path, copy.directory.path, dirs_exist_ok=True)
         for inode in sorted(copy.files.inodes() & self._contents.keys()):
             copy._contents[inode] = copy._new_content()
             _copy_at_one_moment(self._contents[inode], copy._contents[inode])
@@ -186,7 +208,7 @@ class SimRocksDisk(SimDisk):
 
     def spoil_engine(self, engine: Engine, *, compacted: bool) -> None:
         """Damage the first block of a table, and let a compaction or the engine's checks find that."""
-        with suppress(DamageError, FileNotFoundError):
+        with suppress(StorageError, FileNotFoundError):
             engine.flush()
             tables = [path for path in self._rocks.folder_of(engine).glob("*.sst") if path.stat().st_nlink == 1]
             if tables:  # one with several names is another shard's too
@@ -194,12 +216,17 @@ class SimRocksDisk(SimDisk):
                     table.write(b"lost")
             if compacted:
                 engine.compact(b"", b"\xff")
+        scrub(engine.checks())
 
     def close(self) -> None:
         """Close the engines that a crash has left open, and remove their files."""
         while self._engines:
             self._engines.pop().close()
-        shutil.rmtree(self._root, ignore_errors=True)
+        self._temporary.cleanup()
+
+    def open_mirror(self, _owner: int, _shard: int, folder: str) -> RocksMirror:
+        """Follow an engine of another process."""
+        return RocksMirror(Path(folder), self._root / "mirrors", self._memory)
 
     def _new_content(self) -> Path:
         return self._root / str(next(self._numbers))
@@ -242,6 +269,14 @@ class SimRocksDisk(SimDisk):
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
         """Do that in the real folders."""
         return self._rocks.make_manifest(self._content(damaged), self._content(folder))
+
+
+def scrub(checks: Iterable[Check]) -> None:
+    """Let a log or an engine find its damage now. Further faults spare a shard that is known to be damaged."""
+    with suppress(DamageError):
+        for check in checks:
+            while check(ROCKSDB_BYTES)[1]:
+                pass
 
 
 def _copy_at_one_moment(folder: Path, copy: Path) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 from shardforge.storage.files import Measure, Status
 
@@ -27,6 +27,9 @@ SECTOR_BYTES: Final = 64
 LOSES_ALL: Final = 0.5
 """The share of crashes that keep nothing but what was synced."""
 
+Operation: TypeAlias = Literal["grow", "overwrite", "sync", "create", "rename", "remove", "sync_folder"]
+Fails: TypeAlias = Callable[[Operation], int | None]
+"""It is asked before each change and each sync, and returns the errno of a failure."""
 _Write: TypeAlias = tuple[int, bytes | None]
 """An offset, and the bytes from there on. None cuts the file there."""
 
@@ -38,7 +41,17 @@ class _File:
     synced: bytearray = field(default_factory=bytearray)
     unsynced: list[_Write] = field(default_factory=list)
     allocated: int = 0
+    written_to: int = 0
     locked_by: int = -1
+
+    def change(self, offset: int, written: bytes | None) -> None:
+        _apply(self.data, offset, written)
+        self.unsynced.append((offset, written))
+
+    def store(self) -> None:
+        for offset, written in self.unsynced:
+            _apply(self.synced, offset, written)
+        self.unsynced.clear()
 
 
 @dataclass(slots=True, eq=False)
@@ -64,8 +77,9 @@ class SimFiles:
     def __init__(self, name: str, randomness: random.Random) -> None:
         self.name = name
         self.random = randomness
-        self.fails: Callable[[], int | None] = lambda: None
-        """This is asked before each change and each sync. It returns the errno of a failure."""
+        self.fails: Fails = lambda _: None
+        self.mount = Path("/")
+        """All paths begin with this one."""
         self._numbers = count(1)
         self._root = _Folder(0)
         self._open: dict[int, _File] = {}
@@ -89,7 +103,9 @@ class SimFiles:
                 left.names[name] = self._folder_left(node, loses_all=loses_all)
             else:
                 data = node.synced.copy() if loses_all else self._torn(node)
-                left.names[name] = _File(node.inode, data, data.copy(), allocated=node.allocated)
+                left.names[name] = _File(
+                    node.inode, data, data.copy(), [], node.allocated, min(len(data), node.written_to)
+                )
         return left
 
     def _torn(self, file: _File) -> bytearray:
@@ -113,11 +129,11 @@ class SimFiles:
 
     def write_back(self, path: Path) -> None:
         """Store a file's bytes without a sync, as the kernel does after some seconds."""
-        _store(self._file(path))
+        self._file(path).store()
 
-    def check(self) -> None:
+    def check(self, operation: Operation) -> None:
         """Raise OSError if the disk fails now."""
-        if code := self.fails():
+        if code := self.fails(operation):
             raise _error(code)
 
     # ---- descriptors -----------------------------------------------------------------------------
@@ -142,37 +158,36 @@ class SimFiles:
         """Write at an offset. A write that fails has written a part."""
         file = self._opened(descriptor)
         self._allocate(file, offset + len(data))
-        if code := self.fails():
+        if code := self.fails("grow" if offset + len(data) > file.written_to else "overwrite"):
             end = offset + self.random.randint(0, len(data))
             data = data[: max(0, end - end % SECTOR_BYTES - offset)]
-        _apply(file.data, offset, data)
-        file.unsynced.append((offset, data))
+        file.change(offset, data)
         if code:
             raise _error(code)
+        file.written_to = max(file.written_to, offset + len(data))
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
         """Allocate room. Only its first zeros can be read, so that a large reserve costs no memory."""
-        self.check()
+        self.check("grow")
         file = self._opened(descriptor)
         self._allocate(file, offset + size)
-        self.write(descriptor, b"", offset + min(size, 64 * SECTOR_BYTES))
+        file.change(offset + min(size, 64 * SECTOR_BYTES), b"")
 
     def truncate(self, descriptor: int, size: int) -> None:
         """Cut a file."""
-        self.check()
+        self.check("overwrite")
         file = self._opened(descriptor)
-        del file.data[size:]
-        file.unsynced.append((size, None))
+        file.change(size, None)
         file.allocated = size
         self._count_used()
 
     def sync(self, descriptor: int) -> None:
         """Make a file's bytes durable."""
         file = self._opened(descriptor)
-        if code := self.fails():
+        if code := self.fails("sync"):
             file.synced, file.unsynced = self._torn(file), []
             raise _error(code)
-        _store(file)
+        file.store()
 
     def close(self, descriptor: int) -> None:
         """Release a descriptor."""
@@ -214,7 +229,7 @@ class SimFiles:
         here, there = self._folder(source.parent), self._folder(target.parent)
         if isinstance(replaced, _Folder) and replaced.names:
             raise _error(errno.ENOTEMPTY, target)
-        self.check()
+        self.check("rename")
         if here is there:
             here.change({source.name: None, target.name: node})
         else:
@@ -228,7 +243,7 @@ class SimFiles:
         if isinstance(self._node(path), _Folder):
             for entry in self.entries(path):
                 self.remove(entry)
-        self.check()
+        self.check("remove")
         self._folder(path.parent).change({path.name: None})
         self._count_used()
 
@@ -236,7 +251,7 @@ class SimFiles:
 
     def sync_folder(self, path: Path) -> None:
         """Make the names in a folder durable."""
-        self.check()
+        self.check("sync_folder")
         self._folder(path).earlier.clear()
 
     def exists(self, path: Path) -> bool:
@@ -273,12 +288,12 @@ class SimFiles:
     def _add(self, path: Path, node: _File | _Folder) -> None:
         if self.exists(path):
             raise _error(errno.EEXIST, path)
-        self.check()
+        self.check("create")
         self._folder(path.parent).change({path.name: node})
 
     def _find(self, path: Path) -> _File | _Folder | None:
         node: _File | _Folder | None = self._root
-        for name in path.parts[bool(path.root) :]:
+        for name in path.parts[len(self.mount.parts) :]:
             node = node.names.get(name) if isinstance(node, _Folder) else None
         return node
 
@@ -296,12 +311,6 @@ class SimFiles:
         if not isinstance(node := self._node(path), _Folder):
             raise _error(errno.ENOTDIR, path)
         return node
-
-
-def _store(file: _File) -> None:
-    for offset, written in file.unsynced:
-        _apply(file.synced, offset, written)
-    file.unsynced.clear()
 
 
 def _apply(data: bytearray, offset: int, written: bytes | None) -> None:

@@ -12,6 +12,7 @@ from shardforge.shard.copies.boards import BOARDS
 from shardforge.shard.host.host import Host
 from shardforge.shard.sharing.machine import Machine
 from shardforge.shard.sharing.mirrors import Mirroring
+from shardforge.sim.disks import SimDisk, SimRocksDisk
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, Pair
 from shardforge.storage.memory import MemoryEngine, MemorySnapshot, MemoryWalk
@@ -37,11 +38,12 @@ class SimMachine:
         """How often its mirrors' engines were read."""
         self._pages = [memoryview(bytearray(PAGE_BYTES)) for _ in range(processes)]
 
-    def mirroring(self, place: int, name: int, host: Host) -> Mirroring:
+    def mirroring(self, place: int, name: int, disk: SimDisk, host: Host) -> Mirroring:
         """Let a process that starts take its page over. It opens a mirror at its second read of a shard."""
         self.hosts[host.node] = host
         machine = Machine(host.node, MachineMemory(self._pages, place), name)
-        return Mirroring(machine, self._open, MIRRORS_BYTES, misses=1)
+        opener = disk.open_mirror if isinstance(disk, SimRocksDisk) else self._open
+        return Mirroring(machine, opener, MIRRORS_BYTES, misses=1)
 
     @contextmanager
     def crashing(self, place: int) -> Iterator[None]:

@@ -6,8 +6,10 @@ First safety, whatever happens; then, without faults, the cluster must serve aga
 from __future__ import annotations
 
 import asyncio
+import errno
 import gc
 import logging
+import os
 import sys
 import zlib
 from collections import Counter
@@ -161,7 +163,9 @@ class _Mistakes(logging.Handler):
 def _tells_of_fault(record: logging.LogRecord) -> bool:
     """Whether a client was told of the simulated fault. A task that dies of the same error is still a mistake."""
     sqlstate = getattr(record, "fields", {}).get("sqlstate")
-    return sqlstate in ("58030", "58000") and record.getMessage().endswith((": EIO", "bulk work has ended"))
+    return sqlstate in ("58030", "58000") and record.getMessage().endswith(
+        (os.strerror(errno.EIO), "bulk work has ended")
+    )
 
 
 def _cancel_all(loop: SimLoop) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from typing import Any
 
 from shardforge.sim.world import World
@@ -28,7 +29,7 @@ class SimWorker(InPlace):
         result = super()._result(message)
         if self._is_struck():
             number = self._world.random.choice((errno.ENOSPC, errno.EIO))
-            raise OSError(number, errno.errorcode[number])
+            raise OSError(number, os.strerror(number))
         return result
 
     def _is_struck(self) -> bool:

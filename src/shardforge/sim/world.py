@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from shardforge.backup.archive import Archive
 from shardforge.ids import NodeId
 from shardforge.ports import Synced, sync_each
+from shardforge.sim.files import Fails, Operation, SimFiles
 from shardforge.sim.true_time import TrueTime
-from shardforge.storage.files import sync_data
 
 if TYPE_CHECKING:
     from shardforge.sim.machines import SimMachine
@@ -85,7 +85,9 @@ class World:
         self.losses: dict[NodeId, float] = {}
         """The share of packets that the links of a node lose. No message is lost by that, but each may be late."""
         self.broken: dict[NodeId, int] = {}
-        """Nodes whose disks refuse every call, and with which errno."""
+        """Nodes whose disks refuse every change, and with which errno. ENOSPC refuses only what takes room."""
+        self.failing: dict[NodeId, Fails] = {}
+        """Nodes whose disks refuse single operations."""
         self.machines: dict[NodeId, SimMachine] = {}
         """The machines that run several processes, by their first one."""
         self.trace = 0
@@ -129,6 +131,13 @@ class World:
         if (sender, receiver) in self.cut:
             return False
         return not self.weather.loss or self.random.random() >= self.weather.loss
+
+    def disk_error(self, node: NodeId, operation: Operation) -> int | None:
+        """The errno with which a node's disk refuses an operation now."""
+        code = self.broken.get(node)
+        if code and (code != errno.ENOSPC or operation in ("grow", "create")):
+            return code
+        return self.failing[node](operation) if node in self.failing else None
 
     # ---- pauses ----------------------------------------------------------------------------------
 
@@ -195,12 +204,13 @@ class SimClock:
 class SimBlocking:
     """`ports.Threads` of one node: a call takes the disk's time, and happens somewhere within it."""
 
-    def __init__(self, world: World, node: NodeId) -> None:
+    def __init__(self, world: World, node: NodeId, files: SimFiles) -> None:
         self._world = world
         self._node = node
+        self._files = files
 
     async def run(self, call: Callable[[], T]) -> T:
-        """Make the call. A crash before its moment means that it never happened. Raises OSError on a broken disk."""
+        """Make the call. A crash before its moment means that it never happened."""
         world = self._world
         taken = world.weather.disk_seconds * (0.5 + world.random.random())
         if self._node in world.slow:
@@ -211,17 +221,14 @@ class SimBlocking:
         while waited < (delay := world.disk_delays.get(self._node, 0.0)):
             await asyncio.sleep(min(LOOK_SECONDS, delay - waited))
             waited += LOOK_SECONDS
-        refused = world.broken.get(self._node)
-        if refused is not None:
-            raise OSError(refused, errno.errorcode[refused])
         result = call()
         await asyncio.sleep(taken * (1 - share))
         await world.while_paused(self._node)
         return result
 
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
-        """The same of syncs. Simulated logs are in memory and ask for none."""
-        sync_each(self, sync_data, descriptors, done)
+        """The same of syncs."""
+        sync_each(self, self._files.sync, descriptors, done)
 
     def close(self) -> None:
         """There are no threads to end."""

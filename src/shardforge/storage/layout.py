@@ -25,6 +25,7 @@ import tomllib
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from threading import RLock
 from typing import Any, Final
@@ -51,6 +52,8 @@ _OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
 _COPY: Final = ".copy"
 _CHECKSUM: Final = b"checksum = "
+_parse: Final = lru_cache(maxsize=64)(tomllib.loads)
+"""The same few files are read again and again. Nobody changes a result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -511,7 +514,7 @@ class DataDirectory:
     def _parsed(self, path: Path) -> dict[str, Any]:
         try:
             data = self.files.read(path)
-            found = tomllib.loads(data.decode())
+            found = _parse(data.decode())
         except FileNotFoundError as error:
             raise DamageError(f'"{path}" is missing') from error
         except OSError as error:

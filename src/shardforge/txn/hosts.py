@@ -26,6 +26,7 @@ from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage.engine import Compression
 from shardforge.storage.engines import Engines, RocksEngines
+from shardforge.storage.files import failure
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.open_files import budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -113,6 +114,7 @@ def open_host(
     """
     count = config.sharding.initial_shard_count
     lost: Lost = {}
+    budget = None if directory is None or engines else budget_of_process(config.sql.max_connections)
     if directory is None:
         shelf: Shelf = {} if in_memory is None else in_memory
         shards = initial_shards(count, voters) if voters else [made for made, _ in shelf.values()]
@@ -127,8 +129,11 @@ def open_host(
     host.lost.update(lost)
     if directory is not None:
         host.repaired = directory.repaired
-        host.file_budget = budget_of_process(config.sql.max_connections)
-    host.open(shards)
+        host.file_budget = budget
+    try:
+        host.open(shards)
+    except OSError as error:
+        raise failure(error, "open the shards") from error
     return host
 
 

@@ -14,7 +14,7 @@ from shardforge.shard.leader import endings, reads, validation, watches
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.locks.locks import LockTable
 from shardforge.shard.locks.pending import PendingCommit
-from shardforge.shard.log.log import MemoryLog
+from shardforge.shard.replica.passes import Passes
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.catalog.stale import StaleCatalog
@@ -26,6 +26,7 @@ from shardforge.sql.replication.functions import ReplicationFunctions
 from shardforge.sql.replication.slots import SessionSlots
 from shardforge.sql.session.transaction import commit_key
 from shardforge.sql.subscriptions.applier import Applier
+from shardforge.storage.layout import DataDirectory
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
@@ -51,9 +52,17 @@ def _without_key_share(table: LockTable, key: bytes, txn: int, strength: int) ->
 
 
 MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
-    "an fsync that does nothing": (
+    "a log that skips its sync": (
         {"workload": "counter", "faults": ("power",), "by": "counter: nobody served"},  # even the table is lost
-        patch.object(MemoryLog, "sync", lambda log: log.last_index),
+        mutated(
+            Passes.run,
+            "self._blocking.sync_files(list(files), partial(self._synced, files))",
+            "self._synced(files, {})",
+        ),
+    ),
+    "a new shard whose name is not synced": (
+        {"workload": "counter", "faults": ("power",), "by": "nobody served"},
+        mutated(DataDirectory.place_shard, "self.files.sync_folder(self.shards)", "pass"),
     ),
     "readers that ignore pending commits": (
         {"workload": "bank", "by": "in all accounts"},

@@ -16,6 +16,7 @@ from shardforge.shard.host import floors
 from shardforge.sim.cluster import SimNode, founding_shards
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
+from shardforge.storage.wal.recovery import recover
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 from tests.sim.seeds import assert_noticed
@@ -138,7 +139,8 @@ def test_the_only_voter_asks_before_it_serves_and_its_old_copy_is_refused() -> N
         await until(lambda: len(node.host.meta.group.members.learners) == 1)
         twin = node.copy_to("old")
         await (await cluster.session(1)).run(TABLE)
-        await until(lambda: cluster[2].host.meta.machine.applied > twin.disk.shards[0][1].log.last_index)
+        copied = recover(twin.disk.files, twin.disk.directory.shard(0).wal).index.last_index
+        await until(lambda: cluster[2].host.meta.machine.applied > copied)
         await node.crash()
         twin.start()
         await until(lambda: not twin.running)

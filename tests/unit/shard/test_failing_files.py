@@ -87,7 +87,7 @@ def test_a_step_can_be_repeated_wherever_it_has_failed(step: Callable[[Process],
     for failing in count():
         disk = SimMemoryDisk(SimFiles("disk", Random(failing)))
         process, made = Process(disk, SHARD), count(-failing)
-        disk.files.fails = lambda made=made: errno.ENOSPC if (n := next(made)) == 0 or (power and n > 0) else None
+        disk.files.fails = lambda _, made=made: errno.ENOSPC if (n := next(made)) == 0 or (power and n > 0) else None
         try:
             step(process)
         except (OSError, StorageError):

@@ -103,7 +103,7 @@ def test_a_log_writes_no_more_to_a_segment_whose_successor_has_its_name() -> Non
     files = SimFiles("disk", Random(0))
     log = RaftLog.open(Path("/"), files, segment_size=SEGMENT_SIZE_SMALL)
     refusals = [errno.ENOSPC]
-    files.fails = lambda: refusals.pop() if refusals and len(segments_in(files, Path("/"))) > 1 else None
+    files.fails = lambda _: refusals.pop() if refusals and len(segments_in(files, Path("/"))) > 1 else None
     log.append([(1, 1, b"x" * SEGMENT_SIZE_SMALL)])
     with pytest.raises(StorageError, match="No space"):
         log.sync()

@@ -25,15 +25,16 @@ from shardforge.node.keyring import configured_key
 from shardforge.node.membership.discovery import JOIN_SECONDS
 from shardforge.node.membership.join import PAUSE_SECONDS, Admission, JoinRequest, join
 from shardforge.node.membership.outdated import check_may_join, check_may_skip_versions
-from shardforge.node.membership.record import SupersededError, read_record, write_record
+from shardforge.node.membership.record import SupersededError, name_of_files, read_record, write_record
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.node.reports import AddressBook
 from shardforge.ports import Blocking
 from shardforge.server.peer.endpoint import Endpoint
+from shardforge.shard.disk.files import metadata_of
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage.damage import DamageError
-from shardforge.storage.files import failure
-from shardforge.storage.layout import DataDirectory, NodeIdentity
+from shardforge.storage.files import Files
+from shardforge.storage.layout import ClusterIdentity, DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
 from shardforge.storage.process_folders import further_folders, number_of, require_whole
 from shardforge.txn.hosts import files_in_memory
@@ -73,6 +74,7 @@ class LocalIdentity:
         self.seeds = seeds
         self.founding = founding
         self._environment = environment
+        self._files = environment.files
         self.id = NodeId(config.cluster.node_id or 1)
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
@@ -84,7 +86,7 @@ class LocalIdentity:
 
     @property
     def _path(self) -> Path | None:
-        if self._config.storage.engine == "memory":
+        if self._config.storage.engine == "memory" and self._environment.engines is None:
             return None
         return Path(self._config.cluster.data_directory)
 
@@ -106,7 +108,7 @@ class LocalIdentity:
         if record.superseded:
             raise SupersededError(record.superseded)
         if self._environment.siblings is None and self.directory is not None:
-            require_whole(self.directory.path)
+            require_whole(self.directory.path, self._files)
         network.claims.own, network.claims.holds = record.claim, known is None
         self._show("" if known is None else known.cluster_id)
         await self._update_format()
@@ -132,19 +134,16 @@ class LocalIdentity:
 
     async def keep_record(self, record: Record) -> None:
         """Make a record of claims durable. Raises StorageError."""
-        try:
-            await self.blocking.run(lambda: write_record(self.disk, record))
-        except OSError as error:
-            raise failure(error, "write the claims") from error
+        await self.blocking.run(lambda: write_record(self.disk, record))
 
     def _open_known(self) -> NodeIdentity | None:
         if (memory := self._environment.disk).node is not None:
             self.id, self.key = NodeId(memory.node.node_id), memory.key
             return memory.node
         path, cluster = self._path, self._config.cluster
-        made_anew = "" if path is None else make_identity_anew(path, cluster.name, cluster.node_id)
-        known = None if path is None else DataDirectory.known(path)
-        self.key = (None if known is None else _stored_key(path)) or configured_key(self._config.security)
+        made_anew = "" if path is None else make_identity_anew(path, cluster.name, cluster.node_id, self._files)
+        known = None if path is None else DataDirectory.known(path, self._files)
+        self.key = (None if known is None else _stored_key(path, self._files)) or configured_key(self._config.security)
         if path is None or known is None:
             return None
         if not cluster.node_id:
@@ -184,7 +183,7 @@ class LocalIdentity:
         directory = self.directory
         assert directory is not None, "only a disk can be old"
         why = f'data directory "{directory.path}" is an old copy, and its cluster has gone on without it'
-        if further_folders(directory.path):  # their processes run already
+        if further_folders(directory.path, self._files):  # their processes run already
             raise StorageError(why, "F0000", hint="Empty the directory, and start the node again.")
         log.error("%s. The node joins anew. The old files are in %s", why, directory.retire())
         self.close()
@@ -204,15 +203,30 @@ class LocalIdentity:
         self.key = founding.key or self.key
         if founding.nodes:
             self.book = AddressBook(0, NodeId(0), list(founding.addresses.items()))
-        identity = self._found_in_memory() if path is None else self._open(path, cluster.name, "").node
+        identity = self._found_in_memory() if path is None else self._found_in(self._open(path, cluster.name, ""))
         self._show(identity.cluster_id)
         return identity
 
+    def _own_first_shards(self) -> list[ShardDescriptor]:
+        shards = self.founding.shards or initial_shards(self._config.sharding.initial_shard_count, self.first_voters)
+        return [shard for shard in shards if self.id in shard.voters]
+
+    def _found_in(self, directory: DataDirectory) -> NodeIdentity:
+        """Write down a founding that is given. Otherwise the node makes its shards when it opens them."""
+        if nodes := dict(sorted(self.founding.nodes.items())):
+            for shard in self._own_first_shards():
+                directory.create_shard(metadata_of(shard))
+            known = directory.identity
+            directory.write_identity(ClusterIdentity(known.cluster_id, known.name, (*nodes,), (*nodes.values(),)))
+            write_record(directory, Record(address=nodes[self.id], files=name_of_files(directory)))
+            if len(nodes) > 1:
+                directory.found_no_more()
+        return directory.node
+
     def _found_in_memory(self) -> NodeIdentity:
         founding, disk = self.founding, self._environment.disk
-        for shard in founding.shards or initial_shards(self._config.sharding.initial_shard_count, self.first_voters):
-            if self.id in shard.voters:
-                files_in_memory(disk.shards, shard)
+        for shard in self._own_first_shards():
+            files_in_memory(disk.shards, shard)
         disk.key, disk.version = self.key, VersionState.at(founding.version)
         disk.record = Record(address=founding.nodes.get(self.id, ""), files=disk.name)
         disk.node = NodeIdentity(self.id, founding.cluster_id or self._uuid(), self._config.cluster.name, founder=False)
@@ -241,14 +255,14 @@ class LocalIdentity:
     async def _admission(self, seeds: Sequence[str], address: str) -> Admission:
         cluster, machine, network = self._config.cluster, self.machine, self.network
         folder = Path(cluster.data_directory)
-        place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder)
+        place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder, self._files)
         request = JoinRequest(
             self._uuid(), address, __version__, NodeId(cluster.node_id), *place, takes_key=True, run=network.claims.run
         )
         deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
         while True:
             if machine is not None:
-                self.key = _stored_key(folder.parent) or self.key
+                self.key = _stored_key(folder.parent, self._files) or self.key
             if self._config.security.require_cluster_key:
                 network.use_key(self.key)
             try:
@@ -261,9 +275,14 @@ class LocalIdentity:
 
     def _open(self, path: Path, name: str, joined: str) -> DataDirectory:
         key = self.key.secret, self.key.required
-        directory = DataDirectory.open(path, node_id=self.id, cluster_name=name, joined=joined, key=key)
+        founded = self.founding.cluster_id or self._uuid(), self.founding.version
+        directory = DataDirectory.open(
+            path, node_id=self.id, cluster_name=name, joined=joined, key=key, founded=founded, files=self._files
+        )
         self.directory = directory
         self._closers.append(directory.close)
+        if not self._environment.writes_logs:
+            return directory
         name = "" if self.machine is None else f"{path.name}: "
         monitoring = self._config.monitoring
         handlers = logs.open_logs(directory.logs, monitoring.log_level, name, monitoring.log_max_size)
@@ -276,9 +295,9 @@ class LocalIdentity:
             self._closers.pop()()
 
 
-def _stored_key(path: Path | None) -> ClusterKey | None:
+def _stored_key(path: Path | None, files: Files) -> ClusterKey | None:
     try:
-        secret, required = ("", False) if path is None else DataDirectory.key_in(path)
+        secret, required = ("", False) if path is None else DataDirectory.key_in(path, files)
     except DamageError as error:  # the meta shard has the key too, and so may security.cluster_key_file
         log.warning("the cluster key is lost: %s", error)
         return None

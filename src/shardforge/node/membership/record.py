@@ -37,7 +37,7 @@ def read_record(directory: DataDirectory | MemoryDisk) -> Record:
     except DamageError as error:  # the members tell their claims again, and refuse this node if it had one of its own
         log.warning("the claims to the nodes' ids are lost: %s", error)
         return Record()
-    if found.get("cluster_id") != directory.identity.cluster_id:
+    if not found or found.get("cluster_id") != directory.identity.cluster_id:
         return Record()
     floors = zip(found["shards"], found["terms"], found["log_terms"], found["indexes"], strict=True)
     return Record(
