@@ -19,9 +19,10 @@ from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.clones import Clones
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode
 from shardforge.sim.cuts import cut_link
+from shardforge.sim.disk_faults import bit_rot, crash_amid_step, flaky_disk
+from shardforge.sim.files import Operation
 from shardforge.sim.world import Weather, World
 from shardforge.storage.memory import MemoryEngine
-from shardforge.storage.space import Pressure, Space
 
 AT_A_TIME = 2
 SHARDS_MAX = 9
@@ -33,7 +34,6 @@ AT_A_BUCKET = 0.7
 PAUSE_SECONDS = (0.2, 2.0)
 FAULT_SECONDS = (0.1, 2.5)
 EXILE_SECONDS = 3.0
-DISK_BYTES = 1 << 30
 IN_THE_LOG = 0.5
 FOUND_BY_A_COMPACTION = 0.5
 FOUND_BY_A_START = 0.5
@@ -189,18 +189,23 @@ class Faults:
         self._world.broken.pop(node.id, None)
 
     async def full_disk(self, node: SimNode, seconds: float) -> None:
-        """A disk takes nothing for a while; the node goes on by itself when it does."""
-        host = node.host
-        if host is None or node.id in self._world.broken:
+        """Another program fills a disk, at times with all that the node frees. The node goes on by itself later."""
+        world, host, files = self._world, node.host, node.disk.files
+        if host is None or node.id in world.failing.keys() | world.broken:
             return
         ended = {replica for replica in host.replicas if replica.failure is not None}
-        self._world.broken[node.id] = errno.ENOSPC
-        host.set_space(Space(Pressure.FULL, 0, DISK_BYTES))
+        is_greedy = world.random.random() < 0.5
+
+        def fails(kind: Operation) -> int | None:
+            return errno.ENOSPC if is_greedy and kind in ("grow", "create") else None
+
+        world.failing[node.id] = fails
+        files.fill(0)
         await asyncio.sleep(seconds)
-        alone = self._world.broken.pop(node.id, None) == errno.ENOSPC
-        host.set_space(Space(Pressure.OK, DISK_BYTES, DISK_BYTES))
-        if node.host is host and alone:  # a disk that failed meanwhile may well have ended one
-            stopped = [r.failure for r in host.replicas if r.failure is not None and r not in ended]
+        files.fill(None)
+        del world.failing[node.id]
+        if node.host is host:
+            stopped = [r.failure for r in host.replicas if "No space" in str(r.failure) and r not in ended]
             self.mistakes += [f"node {node.id}: a full disk ended a replica: {failure}" for failure in stopped]
 
     async def damage(self, node: SimNode, seconds: float) -> None:
@@ -362,6 +367,9 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "broken-disk": Faults.broken_disk,
     "full-disk": Faults.full_disk,
     "workers": Faults.workers,
+    "flaky-disk": lambda faults, node, seconds: flaky_disk(faults._world, node, seconds),
+    "torn-step": lambda faults, node, seconds: crash_amid_step(faults._world, node, seconds),
+    "bit-rot": lambda faults, node, seconds: bit_rot(faults._world, node, seconds),
     "damage": Faults.damage,
     "clone": Faults.clone,
     "clock": Faults.clock,

@@ -36,6 +36,8 @@ class Options:
     """Writes are intents long before their commit."""
     analyzing: bool = False
     """Statistics are renewed in the background."""
+    rocksdb: bool = False
+    """The nodes have real RocksDB and a columnar copy in temporary folders. Their threads make the run inexact."""
     alarm: bool = False
     """Statements also switch wherever a server's alarm may stop them."""
     patience: int = 1

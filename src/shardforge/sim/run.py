@@ -267,6 +267,7 @@ class _Cluster:
                 processes=options.processes,
                 streaming=options.streaming,
                 analyzing=options.analyzing,
+                rocksdb=options.rocksdb,
                 version=OLDEST if options.upgrading else NEWEST,
             )
             for n in range(1, options.nodes + 1)
@@ -345,8 +346,7 @@ class _Cluster:
     def _differences(self) -> list[str]:
         replicas: dict[ShardId, list[Replica]] = {}
         for node in self._nodes:
-            assert node.host is not None, "healed"
-            for replica in node.host.replicas:
+            for replica in () if node.host is None else node.host.replicas:
                 replicas.setdefault(replica.id, []).append(replica)
         wrong = [
             f"node {node.id} takes node {node.believed} for the controller"

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from shardforge.backup.archive import Archive
 from shardforge.ids import NodeId
-from shardforge.ports import Synced, sync_each
+from shardforge.ports import Synced
 from shardforge.sim.files import Fails, Operation, SimFiles
 from shardforge.sim.true_time import TrueTime
 
@@ -227,8 +227,17 @@ class SimBlocking:
         return result
 
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
-        """The same of syncs."""
-        sync_each(self, self._files.sync, descriptors, done)
+        """The same of syncs. They share one call, because tasks are a simulation's chief cost."""
+        errors: dict[int, OSError] = {}
+
+        def sync() -> None:
+            for descriptor in descriptors:
+                try:
+                    self._files.sync(descriptor)
+                except OSError as error:
+                    errors[descriptor] = error
+
+        asyncio.create_task(self.run(sync)).add_done_callback(lambda task: None if task.cancelled() else done(errors))
 
     def close(self) -> None:
         """There are no threads to end."""

@@ -110,18 +110,17 @@ async def new_leader(trace: Trace) -> None:
 
 async def split(trace: Trace) -> None:
     """A split ends the shard's tenure, and each half begins one of its own."""
-    cluster = trace.stage.cluster
     trace.paragraph("A block in one shard becomes a block over two")
     await trace.run("BEGIN", ADD_A, ADD_A2)
     trace.say("shard 1 is split, and row a goes to shard 3")
-    await cluster.split(1)
+    await trace.split(1, leader=2)
     await moment()
     await trace.run("COMMIT")
     await trace.teach(KEEP_A)
     trace.paragraph("A lone statement was committed before the split")
     _, running = await unanswered(trace, ChangeRow, ADD_A)
     trace.say("shard 3 is split, and row a goes to shard 4")
-    await cluster.split(3)
+    await trace.split(3, leader=2)
     await running
     await trace.run(READ_A)
 

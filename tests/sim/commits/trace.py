@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -16,7 +17,7 @@ import msgspec
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, META_SHARD
-from shardforge.raft.messages import EntryKind
+from shardforge.raft.messages import EntryKind, MessageKind
 from shardforge.rpc.calls import unpack
 from shardforge.shard.calls.controller import Allocate, Renew
 from shardforge.shard.leader.reclaim import LOCK_RECLAIM
@@ -65,6 +66,7 @@ class Trace:
         self._reader = RowReader(table, [table.columns[1].id])
         self._planner = stage.cluster.direct(CLIENT)
         self._speaker = 0
+        self._beats: defaultdict[int, asyncio.Event] = defaultdict(asyncio.Event)
         world = stage.cluster.world
         world.delay, world.weather.disk_seconds, world.watch = self._delay, 0.0, self._watch
 
@@ -86,6 +88,12 @@ class Trace:
     async def run(self, *statements: str) -> None:
         for sql in statements:
             await self.start(sql)
+
+    async def split(self, shard: int, leader: int) -> None:
+        """Split just after a heartbeat. The child begins with the next one, so its lines follow the parent's."""
+        self._beats[leader].clear()
+        await self._beats[leader].wait()
+        await self.stage.cluster.split(shard)
 
     async def teach(self, sql: str) -> None:
         """Let a leader learn the plan of a statement, outside the trace."""
@@ -130,6 +138,8 @@ class Trace:
 
     def _new_entries(self, parcel: Parcel) -> Iterator[tuple[int, list[command.Command]]]:
         for shard, message in decode_frame(parcel.body).raft:
+            if message.kind is MessageKind.HEARTBEAT:
+                self._beats[parcel.sender].set()
             for entry in message.entries:
                 name = shard, entry.term, entry.index
                 if shard != META_SHARD and entry.kind is EntryKind.NORMAL and entry.data and name not in self._entries:

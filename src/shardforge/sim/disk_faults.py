@@ -1,0 +1,72 @@
+"""Faults of one node's files. Each takes the node and some seconds, and none may cost an acknowledged commit."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from contextlib import suppress
+from typing import get_args
+
+from shardforge.ids import META_SHARD
+from shardforge.sim.cluster import SimNode
+from shardforge.sim.files import Operation
+from shardforge.sim.world import World
+from shardforge.storage.files import matching
+
+WAIT_SECONDS = 3.0
+"""A fault waits this much longer for the rare operations of splits, snapshots and new segments."""
+FAILING_SHARE = 0.2
+
+
+async def flaky_disk(world: World, node: SimNode, seconds: float) -> None:
+    """Some operations of some kinds fail, so that steps end in their middle."""
+    chance = world.random
+    kinds, code = chance.sample(get_args(Operation), 2), chance.choice((errno.ENOSPC, errno.EIO))
+    if node.id not in world.failing:
+        world.failing[node.id] = lambda kind: code if kind in kinds and chance.random() < FAILING_SHARE else None
+        await asyncio.sleep(WAIT_SECONDS + seconds)
+        del world.failing[node.id]
+
+
+async def crash_amid_step(world: World, node: SimNode, seconds: float) -> None:
+    """The power fails between two operations on names. Other crashes come only between two blocking calls."""
+    gone = asyncio.Event()
+
+    def fails(kind: Operation) -> int | None:
+        if kind not in ("grow", "overwrite", "sync") and world.random.random() < FAILING_SHARE:
+            gone.set()
+        return errno.EIO if gone.is_set() else None
+
+    if node.running and node.id not in world.failing:
+        world.failing[node.id] = fails
+        with suppress(TimeoutError):
+            await asyncio.wait_for(gone.wait(), WAIT_SECONDS + seconds)
+        await node.crash()
+        del world.failing[node.id]
+        await asyncio.sleep(seconds)
+        node.start()
+
+
+async def bit_rot(world: World, node: SimNode, _seconds: float) -> None:
+    """Bytes are damaged that the node has in a second place, and a start finds that.
+
+    Any node has a copy of each .toml. A lone one also makes some anew, and salvages a log's header and the catalog.
+    """
+    host, chance = node.host, world.random
+    if host is None or not host.replicas or not node.serves or node.id in world.failing.keys() | world.broken:
+        return
+    directory, shard = node.disk.directory, chance.choice(host.replicas).id
+    damage = chance.choice(("file", "both", "log", "catalog")) if directory.identity.members == (node.id,) else "file"
+    if damage == "log":
+        node.disk.spoil_log(shard, header=True)
+    elif damage == "catalog":
+        node.spoil(META_SHARD, log=False, compacted=False)
+    else:
+        folder = chance.choice((directory.path / "cluster", directory.shard(shard).path))
+        path = chance.choice(matching(directory.files, folder, "*.toml"))
+        copy = path.with_suffix(".toml.copy")
+        if directory.files.exists(copy) and directory.files.read(copy) == directory.files.read(path):
+            for one in (path, copy) if damage == "both" and path.stem in ("cluster", "metadata") else (path,):
+                directory.files.flip(one, 0)
+    await node.crash()
+    node.start()
