@@ -45,11 +45,7 @@ class Process:
         self.running[1][1].close()
         (old, log), staged = self.files.open(), self.files.stage()
         staged.write([mvcc.put_applied(encode_applied(Applied(5, 1)))])
-        try:
-            self.running[1] = self.files.install(staged, old, log), log
-        except (OSError, StorageError):
-            self.files.drop(staged)
-            raise
+        self.running[1] = self.files.install(staged, old, log), log
 
     def split(self) -> None:
         if forked := fork(self.files, Division(SHARD, CHILD, ConfState(voters=(1,)), 1, 0), self.running[1][0]):

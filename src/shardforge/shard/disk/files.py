@@ -215,9 +215,7 @@ class DiskFiles(ShardFiles):
         self._files = directory.files
         self._note = self._folder.path / KEPT
         self._chosen: Engine | None = None
-        """The staged engine that metadata.toml has named last."""
-        self._offered: Engine | None = None
-        """The staged engine that it may name, even if its write has failed. Its folder must not be removed."""
+        """The staged engine that metadata.toml has named last. Its folder must not be removed."""
         self._child: DiskFiles | None = None
         """The files of the last split's child."""
         self._was_opened = False
@@ -266,7 +264,7 @@ class DiskFiles(ShardFiles):
         if staged.damage is not None:
             self.tell(f"a copy on its way here was damaged, and is fetched again: {staged.damage.message}")
         staged.close()
-        if staged is not self._offered:
+        if staged is not self._chosen:
             with suppress(OSError):  # what stays is removed at the next start
                 self._files.remove_folder(self._engines.folder_of(staged))
 
@@ -294,7 +292,6 @@ class DiskFiles(ShardFiles):
             staged.flush()
             if old.damage is not None:
                 self._directory.keep_damaged(self._shard, self._engines.folder_of(old), str(old.damage))
-            self._offered = staged
             self._directory.use_folder(self._engines.folder_of(staged), installing=installing)
             self._chosen = staged
         self._engines.retire(old)
