@@ -120,17 +120,17 @@ class Child:
     def hear(self, kind: bytes, number: int, descriptors: Sequence[int]) -> None:
         """Act on a message of the parent."""
         if kind == EXITED:
-            self._tasks.spawn(self._report_exit(number))
+            _ = self._tasks.spawn(self._report_exit(number))
         elif kind == LINGER:
-            self._tasks.spawn(self._linger())
+            _ = self._tasks.spawn(self._linger())
         elif kind == DRAIN:
-            self._tasks.spawn(self._drain())
+            _ = self._tasks.spawn(self._drain())
         for descriptor in descriptors:
             self._join(socket.socket(fileno=descriptor))
 
     def leave(self) -> None:
         """Have the cluster move this node's replicas away and dismiss it."""
-        self._tasks.spawn(self._leave())
+        _ = self._tasks.spawn(self._leave())
 
     def _clients(self) -> int:
         return NO_ROOM if self._node.sessions.refusal() else self._server.client_count()

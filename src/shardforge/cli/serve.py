@@ -95,11 +95,11 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     await starting
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")  # noqa: TID251
-    tasks.spawn(node.require_parts().admitting.warn_if_open(node.address[0], node.clock), name="warning")
+    _ = tasks.spawn(node.require_parts().admitting.warn_if_open(node.address[0], node.clock), name="warning")
     budget = node.lifecycle.budget
     metering.use(metering.Meter(budget, resident_bytes))
-    node.jobs.start(trimming_job(budget.limit, partial(is_busy, budget)), tasks)
-    node.jobs.start(frozen_garbage_job([node], partial(is_busy, budget)), tasks)
+    _ = node.jobs.start(trimming_job(budget.limit, partial(is_busy, budget)), tasks)
+    _ = node.jobs.start(frozen_garbage_job([node], partial(is_busy, budget)), tasks)
     if node.machine is None:
         host, port = node.address
         shown = "127.0.0.1" if is_wildcard(host) else host

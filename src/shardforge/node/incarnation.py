@@ -67,7 +67,7 @@ def _columnar(
     instance.budget.users["columns"] = lambda: copy.memory
     keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits, renewer.resting)
     keeper.start(instance.tasks)
-    instance.tasks.spawn(CopyService(copy, catalog, store.membership).run(), "columnar service")
+    _ = instance.tasks.spawn(CopyService(copy, catalog, store.membership).run(), "columnar service")
     return ColumnarQueries(copy, instance.telemetry)
 
 
@@ -147,7 +147,7 @@ class Incarnation:
             instance.columnar = _columnar(instance, config.columns, store, workers, renewer, machine)
         Purger(catalog, store).start(instance.tasks)
         renewer.start(instance.tasks)
-        instance.start(unreadable_job(host, instance))
+        _ = instance.start(unreadable_job(host, instance))
         incarnation = cls(store, instance)
         await undone_by(LibraryChecks(instance).begin(), incarnation.end)
         await undone_by(incarnation._prepare_logins(), incarnation.end)

@@ -145,7 +145,7 @@ class Lifecycle:
         self._links.start()
         self.stale_reads.start()
         job = Job("incarnations", Lifetime.PROCESS, self._join, self._serve, at_once=True, backoff=BACKOFF)
-        self._host.jobs.start(job, self._tasks)
+        _ = self._host.jobs.start(job, self._tasks)
 
     async def first_incarnation(self) -> None:
         """Return when this node serves for the first time. Raises DatabaseError when it cannot."""

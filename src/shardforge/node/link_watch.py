@@ -112,7 +112,7 @@ class LinkWatch:
     def start(self) -> None:
         """Begin to probe."""
         job = Job("link probes", Lifetime.PROCESS, self._round, 0, backoff=(0.1, ROUND_SECONDS))
-        self._host.jobs.start(job, self._tasks)
+        _ = self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """Probe no more."""

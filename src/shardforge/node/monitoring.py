@@ -67,7 +67,7 @@ class Monitoring:
         node, monitoring = self._node, self._node.config.monitoring
         if self.site is not None and self._siblings is not None and node.machine:
             self._siblings.note_metrics_port(node.id, self.site.port)
-        node.jobs.start(Job("metric samples", Lifetime.PROCESS, self._sample, 0), self._tasks)
+        _ = node.jobs.start(Job("metric samples", Lifetime.PROCESS, self._sample, 0), self._tasks)
         if monitoring.enable_tracing:
             from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
 

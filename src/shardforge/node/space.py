@@ -62,7 +62,7 @@ class DiskWatch:
         await self.look()
         self._host.disk.watch = self
         job = Job("disk space", Lifetime.PROCESS, self._round, self._wait, backoff=(HURRY_SECONDS, TICK_SECONDS))
-        self._host.jobs.start(job, self._tasks)
+        _ = self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """Look no more."""

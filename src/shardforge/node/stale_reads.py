@@ -87,7 +87,7 @@ class StaleReads:
         """Begin to ask."""
         backoff = INTERVAL_SECONDS, IDLE_SECONDS
         job = Job("closed timestamps", Lifetime.PROCESS, self._run, self._wait, at_once=True, backoff=backoff)
-        self._host.jobs.start(job, self._tasks)
+        _ = self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """Ask no more, and end the sessions."""

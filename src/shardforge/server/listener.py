@@ -267,7 +267,7 @@ class Listener:
         if is_clients(said):
             self.arriving.add(sock)
             protocol = partial(_Arrival, protocol, partial(self.arriving.discard, sock))
-        self._adoptions.spawn(self._adopt(sock, protocol, tls))
+        _ = self._adoptions.spawn(self._adopt(sock, protocol, tls))
 
     def _refuse(self, sock: socket.socket, first: bytes) -> None:
         """Keep the last descriptors for the shards' files and for other nodes."""

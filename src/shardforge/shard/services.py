@@ -96,7 +96,7 @@ class ShardServices:
         """Begin the work in the background."""
         self.client.seed(replica.descriptor for replica in self.host.live if replica.group.alone)
         for job in (self.authority.job(), self.timekeeper.job(), self.leaders.job(), *self.leaders.garbage.jobs()):
-            self.host.jobs.start(job, self._tasks)
+            _ = self.host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
         """End it, and all tenures."""

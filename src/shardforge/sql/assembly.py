@@ -40,7 +40,7 @@ def share(instance: Instance, store: Store) -> None:
     instance.advisory = AdvisoryClient(store)
     instance.advisory.waits.transaction_of = instance.transaction_of
     instance.deadlocks = DeadlockSearch(store.coordinator, membership)
-    instance.start(instance.deadlocks.job())
+    _ = instance.start(instance.deadlocks.job())
     store.start(instance.advisory.job(store))
     keep_settings_current(instance, membership)
     store.start(slots_job(instance))

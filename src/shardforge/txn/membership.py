@@ -76,7 +76,7 @@ class Membership:
         )
         backoff = RENEW_SECONDS, RENEW_SECONDS
         job = Job("lease requests", Lifetime.INCARNATION, self._ask, RENEW_SECONDS, at_once=True, backoff=backoff)
-        host.jobs.start(job, self._tasks)
+        _ = host.jobs.start(job, self._tasks)
         self._oracle.listeners.append(self._on_roster)
 
     @property

@@ -76,7 +76,7 @@ class Store:
         if job.lifetime is Lifetime.CONTROLLER:
             _ = self._tasks.spawn(self._in_each_term(job))
         else:
-            self.host.jobs.start(job, self._tasks)
+            _ = self.host.jobs.start(job, self._tasks)
 
     def _on_change(self, replica: Replica) -> None:
         if replica.id == META_SHARD:

@@ -86,7 +86,7 @@ class Supervisor:
         await controller.begin(founders.addresses, address, release, founders.observers, founders.machines)
         self.controller = controller
         for part in (controller, controller.map, controller.splitting, controller.merging):
-            self._store.host.jobs.start(replace(part.job(), stop_owner=self._broken.set), controller.tasks)
+            _ = self._store.host.jobs.start(replace(part.job(), stop_owner=self._broken.set), controller.tasks)
 
     async def _end(self) -> None:
         controller, self._begun, self.controller = self._begun, None, None

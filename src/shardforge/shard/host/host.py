@@ -441,8 +441,8 @@ class Host:
         for replica in self.replicas:
             replica.start()
         self._started = True
-        self.jobs.start(self.clockwork.job(), self._tasks)
-        self.jobs.start(self.scrub.job(), self._tasks)
+        _ = self.jobs.start(self.clockwork.job(), self._tasks)
+        _ = self.jobs.start(self.scrub.job(), self._tasks)
 
     def awake(self) -> list[Replica]:
         """The replicas that do not sleep."""

@@ -133,7 +133,7 @@ class Leaders:
             job = Job(
                 "lock reclaim", Lifetime.TENURE, begin, None, backoff=(0.02, 1.0), stop_owner=renew, subject=shard
             )
-            self.host.jobs.start(job, leader.tasks)
+            _ = self.host.jobs.start(job, leader.tasks)
 
     async def _begin(self, leader: Leader, former: NodeId | None) -> None:
         await begin_tenure(leader, former, self.client, self.calls, self._authority)

@@ -143,7 +143,7 @@ class Pins:
     def _remove_files(self, pinned: _Pinned) -> None:
         export, pinned.export, pinned.exporter = pinned.export, None, None
         if export is not None:
-            self._removals.spawn(self._remove(export))
+            _ = self._removals.spawn(self._remove(export))
 
     async def _remove(self, making: asyncio.Task[Export | None]) -> None:
         try:

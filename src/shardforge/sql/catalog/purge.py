@@ -82,7 +82,7 @@ class Purger:
     def start(self, owner: Tasks) -> None:
         """Purge whenever it is wanted. A new controller takes up what its predecessor has left."""
         self._store.start(Job("purge takeover", Lifetime.CONTROLLER, self._want, None))
-        self._store.host.jobs.start(Job("purge", Lifetime.INCARNATION, self.run, self._wanted.wait), owner)
+        _ = self._store.host.jobs.start(Job("purge", Lifetime.INCARNATION, self.run, self._wanted.wait), owner)
 
     async def run(self) -> None:
         """Purge, or ask the controller to."""

@@ -90,7 +90,7 @@ class Keeper:
         if self._copy.was_stored:
             self._ahead = owner.spawn(self._resume(), "columnar copy")
         job = Job("columnar copy", Lifetime.INCARNATION, self._round, TICK_SECONDS, end=self._stop_survey)
-        self._coordinator.client.host.jobs.start(job, owner)
+        _ = self._coordinator.client.host.jobs.start(job, owner)
 
     async def _round(self) -> None:
         copy = self._copy

@@ -308,7 +308,7 @@ class SharedCopy:
                     begun = []
         finally:
             if not piece.done:
-                self._tasks.spawn(self._cancel(number), "columnar query")
+                _ = self._tasks.spawn(self._cancel(number), "columnar query")
 
     async def _cancel(self, number: int) -> None:
         try:

@@ -250,7 +250,7 @@ class Renewer:
         store.services.leaders.listen(self._changes)
         counting = store.host.jobs.start(Job("change counts", Lifetime.INCARNATION, reports.send, reports.wait), owner)
         counting.add_done_callback(lambda _: store.services.leaders.unlisten(self._changes))
-        store.host.jobs.start(Job("statistics setup", Lifetime.INCARNATION, begin, None), owner)
+        _ = store.host.jobs.start(Job("statistics setup", Lifetime.INCARNATION, begin, None), owner)
 
     async def run(self) -> None:
         """Renew what is due. A controller's first round finds the candidates."""

@@ -136,7 +136,7 @@ class VectorIndexes:
         return list(found)
 
     def _tidy_soon(self, gone: list[VectorIndex]) -> None:
-        self._tidying.spawn(self._tidy(gone), "dropped vector indexes")
+        _ = self._tidying.spawn(self._tidy(gone), "dropped vector indexes")
 
     async def _tidy(self, gone: list[VectorIndex]) -> None:
         """Close indexes, and remove the files that no index of the catalog has."""

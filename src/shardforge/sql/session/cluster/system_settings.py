@@ -98,7 +98,7 @@ def keep_settings_current(instance: Instance, membership: Membership) -> None:
         nonlocal known
         before, known = known, set(membership.roster)
         if before - known and membership.alive:
-            instance.start(job)
+            _ = instance.start(job)
 
     membership.calls.answer(_ALTERED, lambda _sender, _nothing: read_settings(instance))
     membership.calls.answer(_ROLE_CHANGED, lambda _sender, _nothing: _take_role(instance))
