@@ -15,6 +15,7 @@ from shardforge.sql.ddl.backfill import by_rows, by_workers, checks, questions
 from shardforge.sql.ddl.indexes import concurrently
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, running_node, session_of
+from tests.written_files import written_files
 
 ROWS = 120
 SCHEMA = """
@@ -39,9 +40,9 @@ class Counts:
     """What the node and the workers have done."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.rows = self.files = 0
+        self.rows, self.files = 0, written_files(monkeypatch, jobs.Copying)
         """Rows that the node has decoded, and files that workers have written."""
-        scan, widener, write = by_rows.scan_rows, checks.widener, jobs.Copying.write
+        scan, widener = by_rows.scan_rows, checks.widener
 
         async def scanned(*arguments: Any) -> AsyncIterator[Any]:
             async for chunk in scan(*arguments):
@@ -57,15 +58,9 @@ class Counts:
 
             return counted
 
-        def written(*arguments: Any) -> Any:
-            made = write(*arguments)
-            self.files += len(made)
-            return made
-
         monkeypatch.setattr(by_rows, "scan_rows", scanned)
         monkeypatch.setattr(checks, "widener", widening)
         monkeypatch.setattr(questions, "widener", widening)
-        monkeypatch.setattr(jobs.Copying, "write", written)
         monkeypatch.setattr(jobs, "RUN_BYTES", 3000)
         monkeypatch.setattr(stored, "BLOCK_ROWS", 40)
         monkeypatch.setattr(stored, "PORTION_ROWS", 15)
@@ -121,14 +116,14 @@ async def test_workers_make_the_entries_that_rows_get(monkeypatch: pytest.Monkey
             wanted = await entries(session)
             use_workers(monkeypatch, True)
             for how in ("",) if needs_session else ("", "CONCURRENTLY"):
-                counts.rows = counts.files = 0
+                counts.rows, counts.files[:] = 0, []
                 await run(session, "CREATE " + text.format(how))
                 assert await entries(session) == wanted, text
-                assert (counts.rows > 0, counts.files > 0) == (needs_session, bool(wanted)), text
+                assert (counts.rows > 0, any(counts.files)) == (needs_session, bool(wanted)), text
         await run(session, "ALTER TABLE t ADD CHECK (id * 2 > 0)")
-        counts.files = 0
+        counts.files.clear()
         await run(session, "ALTER TABLE t ALTER id TYPE bigint")
-        assert counts.files
+        assert sum(counts.files)
         assert len(await entries(session)) == len(wanted)
 
 
@@ -273,7 +268,7 @@ async def test_a_concurrent_unique_index_is_compared_with_its_own_table_among_te
             INSERT INTO other SELECT n % 3, n, 0 FROM generate_series(1, 30) n""",
         )
         await run(session, f"CREATE UNIQUE INDEX CONCURRENTLY i ON t {key}")
-        assert (counts.files > 1, by_locks) == (True, [])
+        assert (sum(counts.files) > 1, by_locks) == (True, [])
         for code in 1, 199:
             assert (await failure(session, f"INSERT INTO t VALUES (1, 999, {code})")).sqlstate == "23505"
         await run_script(session, "DROP INDEX i; UPDATE t SET code = 1 WHERE id = 199")

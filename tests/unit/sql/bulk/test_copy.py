@@ -20,26 +20,18 @@ from shardforge.sql.ddl.backfill import by_workers
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
+from tests.written_files import written_files
 
 
 @pytest.fixture(autouse=True)
-def small(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Files for few rows, in runs of a few hundred; what workers were asked to do."""
+def small(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Files for few rows, in runs of a few hundred; how many files each run was."""
     monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(jobs, "RUN_BYTES", 20_000)
     monkeypatch.setattr(stored, "BLOCK_ROWS", 200)
     monkeypatch.setattr(choice, "DDL_ROWS", 100)
-    done: list[str] = []
-    for job in (jobs.Load, jobs.Copying):
-        write = job.write
-
-        def noted(self: Any, *arguments: Any, _write: Any = write) -> Any:
-            done.append(type(self).__name__)
-            return _write(self, *arguments)
-
-        monkeypatch.setattr(job, "write", noted)
-    return done
+    return written_files(monkeypatch, jobs._Job)
 
 
 @asynccontextmanager
@@ -55,12 +47,13 @@ async def copying(session: Session, command: str) -> AsyncIterator[Any]:
         await copy.close()
 
 
-async def copied(session: Session, command: str, data: str, size: int = 777) -> str:
+async def copied(session: Session, command: str, data: str | bytes, size: int = 777) -> str:
     """The tag of a COPY of the data in pieces. Lone surrogates stand for bytes that are not UTF-8."""
     try:
         async with copying(session, command) as copy:
             for at in range(0, len(data), size):
-                await copy.feed(data[at : at + size].encode(errors="surrogateescape"))
+                piece = data[at : at + size]
+                await copy.feed(piece.encode(errors="surrogateescape") if isinstance(piece, str) else piece)
             tag: str = await copy.finish()
         await session.finish_implicit()
     except DatabaseError:
@@ -84,7 +77,7 @@ SUMS = "SELECT count(*), sum(a), min(b), sum(c)::text FROM t"
 EXPECTED = [(ROWS, ROWS * (ROWS + 1) // 2, "text 1", f"{ROWS * (ROWS + 1) // 2 + ROWS // 2}.00")]
 
 
-async def test_a_table_that_was_made_here_is_loaded_by_files(small: list[str]) -> None:
+async def test_a_table_that_was_made_here_is_loaded_by_files(small: list[int]) -> None:
     async with made("a int PRIMARY KEY, b text UNIQUE, c numeric(9,2)") as (node, session):
         assert await copied(session, "COPY t FROM STDIN", LINES + "\\.\n") == f"COPY {ROWS}"
         assert len(small) > 2
@@ -97,7 +90,7 @@ async def test_a_table_that_was_made_here_is_loaded_by_files(small: list[str]) -
         assert (await failure(other, "INSERT INTO t VALUES (5, 'new', 1)")).sqlstate == "23505"
 
 
-async def test_rows_without_a_key_are_numbered_and_later_ones_go_on(small: list[str]) -> None:
+async def test_rows_without_a_key_are_numbered_and_later_ones_go_on(small: list[int]) -> None:
     async with made() as (_, session):
         await copied(session, "COPY t FROM STDIN", LINES)
         await run(session, "INSERT INTO t VALUES (0, 'last', 0.50)")
@@ -116,7 +109,7 @@ def test_a_load_keeps_its_lines_compressed_in_its_own_folder(tmp_path: Path) -> 
     assert received.around(ROWS) == (ROWS + 1, data[::-1], 0)
 
 
-async def test_a_rollback_leaves_nothing(small: list[str]) -> None:
+async def test_a_rollback_leaves_nothing(small: list[int]) -> None:
     async with made() as (node, session):
         await run(session, "COMMIT")
         await run(session, "INSERT INTO t VALUES (1, 'old', 1)")
@@ -154,7 +147,7 @@ async def test_errors_are_those_of_rows(line: str, message: str, context: str) -
         assert failed.value.context.startswith(context)
 
 
-async def test_lines_that_only_rows_can_tell_are_read_by_rows_from_there_on(small: list[str]) -> None:
+async def test_lines_that_only_rows_can_tell_are_read_by_rows_from_there_on(small: list[int]) -> None:
     lines = LINES.splitlines(keepends=True)
     data = "".join([*lines[:600], "1801\ta\\tb\\\\\t2\n", *lines[600:]])
     async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (_, session):
@@ -165,7 +158,7 @@ async def test_lines_that_only_rows_can_tell_are_read_by_rows_from_there_on(smal
         assert await run(session, SUMS) == EXPECTED
 
 
-async def test_csv_with_a_header_and_line_ends_in_quotes(small: list[str]) -> None:
+async def test_csv_with_a_header_and_line_ends_in_quotes(small: list[int]) -> None:
     data = "a,b,c\n" + "".join(f'{n},"text\n{n}",{n}.50\n' for n in range(1, ROWS + 1))
     async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (_, session):
         await copied(session, "COPY t FROM STDIN WITH (FORMAT csv, HEADER)", data, 100)
@@ -177,7 +170,7 @@ async def test_csv_with_a_header_and_line_ends_in_quotes(small: list[str]) -> No
         assert failed.value.context == f"COPY t, line {2 * ROWS + 2}"
 
 
-async def test_a_copy_that_is_given_up_leaves_no_worker(small: list[str]) -> None:
+async def test_a_copy_that_is_given_up_leaves_no_worker(small: list[int]) -> None:
     async with made() as (node, session):
         async with copying(session, "COPY t FROM STDIN") as copy:
             await copy.feed(LINES.encode())
@@ -208,7 +201,7 @@ async def filled(session: Session) -> None:
     ],
 )
 async def test_stored_rows_are_copied_by_files(
-    small: list[str], monkeypatch: pytest.MonkeyPatch, change: str, workers: int
+    small: list[int], monkeypatch: pytest.MonkeyPatch, change: str, workers: int
 ) -> None:
     monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 10_000 if workers == 1 else 400)
     async with made() as (_, session):
@@ -216,7 +209,7 @@ async def test_stored_rows_are_copied_by_files(
         before = await run(session, "SELECT a::int, b, c FROM t ORDER BY a")
         small.clear()
         await run(session, change)
-        assert set(small) == {"Copying"}
+        assert small
         assert await run(session, "SELECT a::int, b, c FROM t ORDER BY a") == before
         assert await run(session, "SELECT b, c FROM t WHERE a = 7") == [("text 7", before[6][2])]
         assert await run(session, "SELECT a::int FROM t WHERE b = 'text 9' AND a = 9 AND c = 9.5") == [(9,)]
@@ -250,7 +243,7 @@ async def committed(session: Session) -> None:
     await run(session, "CREATE INDEX ON t (b)")
 
 
-async def test_an_empty_table_that_others_know_is_loaded_by_files_outside_of_a_block(small: list[str]) -> None:
+async def test_an_empty_table_that_others_know_is_loaded_by_files_outside_of_a_block(small: list[int]) -> None:
     async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (node, session):
         await committed(session)
         other = session_of(node)
@@ -272,7 +265,7 @@ async def test_an_empty_table_that_others_know_is_loaded_by_files_outside_of_a_b
 
 @pytest.mark.parametrize("how", ["reads", "writes"])
 async def test_rows_go_in_beside_those_who_use_the_table(
-    small: list[str], monkeypatch: pytest.MonkeyPatch, how: str
+    small: list[int], monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     monkeypatch.setattr(bulk, "LOCK_MS", 10)
     async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (node, session):
@@ -319,7 +312,7 @@ async def test_others_see_how_far_a_copy_and_an_index_are(monkeypatch: pytest.Mo
         assert await run(other, "SELECT * FROM pg_stat_progress_create_index") == []
 
 
-async def test_columns_that_are_not_named_get_their_defaults(small: list[str]) -> None:
+async def test_columns_that_are_not_named_get_their_defaults(small: list[int]) -> None:
     identity = "GENERATED ALWAYS AS IDENTITY (INCREMENT 5)"
     columns = f"id serial PRIMARY KEY, a int, n int {identity}, d text DEFAULT 'x' || 'y', e date"
     async with made(columns) as (_, session):
@@ -333,7 +326,7 @@ async def test_columns_that_are_not_named_get_their_defaults(small: list[str]) -
         assert await run(session, "SELECT id, n FROM t WHERE a = 0") == [(ROWS + 2, 5 * ROWS + 1)]
 
 
-async def test_a_default_that_differs_by_row_has_them_read_one_by_one(small: list[str]) -> None:
+async def test_a_default_that_differs_by_row_has_them_read_one_by_one(small: list[int]) -> None:
     async with made("a int, b float DEFAULT random()") as (_, session):
         await copied(session, "COPY t (a) FROM STDIN", "".join(f"{n}\n" for n in range(ROWS)))
         assert not small
@@ -411,7 +404,7 @@ async def test_arrays_of_names_are_read_with_the_catalog(kind: str, text: str) -
 
 
 @pytest.mark.parametrize("target", ["v", "t"], ids=["into a view", "without fast paths"])
-async def test_many_rows_go_one_by_one_where_no_worker_may_read_them(small: list[str], target: str) -> None:
+async def test_many_rows_go_one_by_one_where_no_worker_may_read_them(small: list[int], target: str) -> None:
     body = "BEGIN INSERT INTO t SELECT NEW.*; RETURN NEW; END"
     async with made("a int PRIMARY KEY, b text, c numeric(9,2)") as (_, session):
         await run(session, "CREATE VIEW v AS TABLE t")

@@ -21,7 +21,8 @@ from shardforge.sql.types.numeric import receive_numeric, send_numeric
 from shardforge.sql.types.registry import send_function, type_by_oid
 from tests.inprocess import run, running_node, session_of
 from tests.property.test_stored_bytes import SCALARS, number, value
-from tests.unit.sql.bulk.test_copy import copying
+from tests.unit.sql.bulk.test_copy import copied
+from tests.written_files import sizes_of
 
 ROWS = 200
 Fields = list[bytes | None]
@@ -33,16 +34,7 @@ def read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(bulk, "TUPLE_BYTES_MAX", 5000)
-    counts: list[int] = []
-    plain = tuples.TupleReader.read
-
-    def noted(self: Any, data: bytes) -> Any:
-        block, count = plain(self, data)
-        counts.append(count)
-        return block, count
-
-    monkeypatch.setattr(tuples.TupleReader, "read", noted)
-    return counts
+    return sizes_of(monkeypatch, tuples.TupleReader, "read", lambda found: found[1])
 
 
 def stream(rows: list[Fields]) -> bytes:
@@ -56,13 +48,9 @@ async def outcome(session: Session, columns: str, names: str, data: bytes, *, em
     if not empty:
         await run(session, "INSERT INTO t (id) VALUES (-1)")
     try:
-        async with copying(session, f"COPY t {names} FROM STDIN (FORMAT binary)") as copy:
-            for at in range(0, len(data), 777):
-                await copy.feed(data[at : at + 777])
-            tag = await copy.finish()
+        tag = await copied(session, f"COPY t {names} FROM STDIN (FORMAT binary)", data)
         return tag, await run(session, "SELECT t::text FROM t ORDER BY id")
     except DatabaseError as error:
-        await session.fail()
         return error.sqlstate, error.message, error.context
     finally:
         await run(session, "ROLLBACK")

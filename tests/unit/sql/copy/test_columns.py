@@ -15,6 +15,7 @@ from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import run as run_on
 from tests.three_nodes import until
+from tests.unit.sql.bulk.test_copy import copied
 
 CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100, wait_ms=60_000))
 COLUMNS = {
@@ -74,21 +75,6 @@ async def copy_out(session, command):
     return data, copy.tag()
 
 
-async def copy_in(session, command, data):
-    """The tag of a COPY FROM STDIN, which gets the data in two pieces."""
-    session.begin_statement(command)
-    try:
-        copy = (await session.run(session.prepare(command))).copy_in
-        await copy.feed(data[:1000])
-        await copy.feed(data[1000:])
-        tag = await copy.finish()
-        await session.finish_implicit()
-    except DatabaseError:
-        await session.fail()
-        raise
-    return tag
-
-
 async def table_of(session, query):
     data, _ = await copy_out(session, f"COPY ({query}) TO STDOUT (FORMAT arrow)")
     return pa.ipc.open_stream(data).read_all()
@@ -115,7 +101,7 @@ async def test_what_went_out_comes_in_again(node, session):
     with pa.ipc.new_file(file, pa.ipc.open_stream(arrow).schema) as writer:
         writer.write_table(pa.ipc.open_stream(arrow).read_all())
     for form, data in (("arrow", arrow), ("parquet", parquet), ("arrow", file.getvalue())):
-        assert await copy_in(session, f"COPY back FROM STDIN (FORMAT {form})", data) == "COPY 2"
+        assert await copied(session, f"COPY back FROM STDIN (FORMAT {form})", data) == "COPY 2"
         assert await run(session, "SELECT * FROM back ORDER BY id") == await run(session, "SELECT * FROM t ORDER BY id")
         await run(session, "TRUNCATE back")
 
@@ -139,7 +125,7 @@ async def test_columns_of_other_types_are_converted_as_constants_are(node, sessi
     pq.write_table(given, file)
     await run(session, "SET timezone = 'Europe/Berlin'")
     command = f"COPY t ({', '.join(reversed(given.schema.names))}) FROM STDIN (FORMAT parquet)"
-    assert await copy_in(session, command, file.getvalue()) == "COPY 2"
+    assert await copied(session, command, file.getvalue()) == "COPY 2"
     assert await run(
         session,
         "SELECT amount::text, small, double, moment = '2024-07-01 00:00+02', extract(us FROM stamp)::int, texts[1],"
@@ -189,7 +175,7 @@ async def test_each_arrow_type_keeps_its_meaning(node, session):
     await run(session, "SET timezone = 'UTC'")
     columns = {f"c{n}": pa.array([value, None], kind) for n, (value, kind, _, _) in enumerate(READ)}
     await run(session, f"CREATE TABLE a (n int, {', '.join(f'c{n} {case[2]}' for n, case in enumerate(READ))})")
-    await copy_in(session, "COPY a FROM STDIN (FORMAT arrow)", arrow(n=[1, 2], **columns))
+    await copied(session, "COPY a FROM STDIN (FORMAT arrow)", arrow(n=[1, 2], **columns))
     found = await run(session, f"SELECT {', '.join(f'{name}::text' for name in columns)} FROM a ORDER BY n")
     assert found == [tuple(case[3] for case in READ), (None,) * len(READ)]
 
@@ -214,7 +200,7 @@ async def test_bad_files_are_refused_and_leave_nothing(node, session):
         (arrow(id=[5, None], small=[1, 1]), "23502", "null value"),
     ):
         with pytest.raises(DatabaseError, match=message) as raised:
-            await copy_in(session, "COPY t (id, small) FROM STDIN (FORMAT arrow)", data)
+            await copied(session, "COPY t (id, small) FROM STDIN (FORMAT arrow)", data)
         assert raised.value.sqlstate == sqlstate
     assert await run(session, "SELECT count(*) FROM t") == [(2,)]
     await until(lambda: node.instance.spill.used == 0)

@@ -13,6 +13,7 @@ from shardforge.sql.copy import bulk, from_stdin
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
 from tests.unit.sql.bulk.test_copy import copied
+from tests.written_files import sizes_of
 
 SCHEMA = (
     "CREATE TABLE town (name text PRIMARY KEY, code int UNIQUE)",
@@ -46,16 +47,7 @@ def encoded(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(bulk, "BLOCK_BYTES", 2000)
     monkeypatch.setattr(encoding, "PORTION_ROWS", 20)
-    made: list[int] = []
-    encode = encoding.Encode.encode
-
-    def noted(self: Any, *arguments: Any) -> Any:
-        block = encode(self, *arguments)
-        made.append(sum(len(portion.keys) for portion in block.portions))
-        return block
-
-    monkeypatch.setattr(encoding.Encode, "encode", noted)
-    return made
+    return sizes_of(monkeypatch, encoding.Encode, "encode", lambda block: sum(len(one.keys) for one in block.portions))
 
 
 async def outcome(session: Session, command: str, data: str) -> Any:

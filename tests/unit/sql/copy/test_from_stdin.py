@@ -12,6 +12,7 @@ from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.sql.execute.context import PORTION_ROWS
 from tests.inprocess import run, running_node, session_of
+from tests.unit.sql.bulk.test_copy import copying
 
 
 def copied(*pieces: str, command: str = "COPY t FROM STDIN") -> list[Any]:
@@ -21,14 +22,10 @@ def copied(*pieces: str, command: str = "COPY t FROM STDIN") -> list[Any]:
         async with running_node() as node:
             session = session_of(node)
             await run(session, "CREATE TABLE t (id int PRIMARY KEY, name text, amount numeric)")
-            session.begin_statement(command)
-            prepared = session.prepare(command)
-            assert prepared is not None
-            copy = (await session.run(prepared, ())).copy_in
-            assert copy is not None
-            for piece in pieces:
-                await copy.feed(piece.encode())
-            await copy.finish()
+            async with copying(session, command) as copy:
+                for piece in pieces:
+                    await copy.feed(piece.encode())
+                await copy.finish()
             await session.finish_implicit()
             return await run(session, "SELECT id, name, amount::text FROM t ORDER BY id")
 
@@ -87,15 +84,11 @@ def test_one_piece_of_many_rows_lets_others_run_after_each_portion() -> None:
             session = session_of(node)
             await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
             command = "COPY t FROM STDIN"
-            session.begin_statement(command)
-            prepared = session.prepare(command)
-            assert prepared is not None
-            copy = (await session.run(prepared, ())).copy_in
-            assert copy is not None
-            yielding.use(Scheduler(counted_clock(0, 2)))
-            beside = asyncio.create_task(others())
-            await copy.feed("".join(f"{n}\n" for n in range(rows)).encode())
-            await copy.finish()
+            async with copying(session, command) as copy:
+                yielding.use(Scheduler(counted_clock(0, 2)))
+                beside = asyncio.create_task(others())
+                await copy.feed("".join(f"{n}\n" for n in range(rows)).encode())
+                await copy.finish()
             beside.cancel()
             await session.finish_implicit()
             return await run(session, "SELECT count(*) FROM t")
@@ -132,11 +125,7 @@ async def test_rows_that_a_domain_refuses_are_left_out_and_told(verbosity: str, 
         await run(session, "CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0)")
         await run(session, "CREATE TABLE t (a positive)")
         command = f"COPY t FROM STDIN (ON_ERROR ignore, LOG_VERBOSITY {verbosity})"
-        session.begin_statement(command)
-        prepared = session.prepare(command)
-        assert prepared is not None
-        copy = (await session.run(prepared, ())).copy_in
-        assert copy is not None
-        await copy.feed(b"0\n1\n\\N\n")
-        assert await copy.finish() == "COPY 1"
+        async with copying(session, command) as copy:
+            await copy.feed(b"0\n1\n\\N\n")
+            assert await copy.finish() == "COPY 1"
         assert [notice.message for _, notice in session.notices] == notices[len(notices) - told :]

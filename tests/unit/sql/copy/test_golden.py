@@ -18,6 +18,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, run_text, running_node, session_of
 from tests.paths import ROOT
+from tests.unit.sql.bulk.test_copy import copied
 
 CASES = [
     json.loads(line)
@@ -30,18 +31,10 @@ async def answer(session: Session, case: dict[str, Any], step: int) -> dict[str,
     data, command = case["data"].encode("latin-1"), f"COPY t {case['copy']}"
     await run(session, "BEGIN")
     await run(session, f"CREATE TABLE t {case['table']}")
-    session.begin_statement(command)
     try:
-        prepared = session.prepare(command)
-        assert prepared is not None
-        copy = (await session.run(prepared)).copy_in
-        assert copy is not None
-        for start in range(0, len(data), step):
-            await copy.feed(data[start : start + step])
-        tag = await copy.finish()
+        tag = await copied(session, command, data, step)
         return {"tag": tag, "rows": sorted((await run_text(session, "SELECT * FROM t"))[0], key=str)}
     except DatabaseError as error:
-        await session.fail()
         found: dict[str, Any] = {"error": [error.sqlstate, error.message, error.detail, error.hint]}
         return found | ({"context": error.context} if "context" in case else {})
     finally:

@@ -8,6 +8,7 @@ from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, session_of
+from tests.unit.sql.bulk.test_copy import copied
 from tests.unit.sql.routines.test_routines import on_node
 
 COUNTED = (
@@ -23,18 +24,6 @@ COUNTED = (
 async def prepare(session: Session, *statements: str) -> None:
     for statement in statements:
         await run(session, statement)
-
-
-async def copied(session: Session, text: str) -> str:
-    """The tag of a COPY of item from STDIN."""
-    prepared = session.prepare("copy item from stdin")
-    assert prepared is not None
-    copy = (await session.run(prepared)).copy_in
-    assert copy is not None
-    await copy.feed(text.encode())
-    tag = await copy.finish()
-    await session.finish_implicit()
-    return tag
 
 
 @given_by(on_node)
@@ -64,7 +53,10 @@ async def test_triggers_fire_for_rows_of_copy_and_once_for_its_statement(node: N
         "create trigger a before insert on item for each statement execute function told()",
         "create trigger b after insert on item for each statement execute function told()",
     )
-    assert await copied(session, "".join(f"{n}\t{n % 2 + 1}\n" for n in range(3000))) == "COPY 3000"
+    assert (
+        await copied(session, "copy item from stdin", "".join(f"{n}\t{n % 2 + 1}\n" for n in range(3000)))
+        == "COPY 3000"
+    )
     assert [notice.message for _, notice in session.notices] == ["BEFORE INSERT 0", "AFTER INSERT 3000"]
     assert await run(session, "select items from shop order by id") == [(1500,), (1500,)]
 
