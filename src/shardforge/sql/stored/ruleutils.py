@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import lru_cache
 from typing import Any, Final
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
@@ -55,7 +55,6 @@ def _type_or_domain(oid: int, typmod: int, domain: int) -> str:
     return f"{STORED_DOMAIN}{domain}_{oid}" if domain else format_type(oid, typmod)
 
 
-@cache
 def _operator_of(proc: int) -> str | None:
     """The operator that a function implements; None when it is only a function."""
     row = pgdata.proc_by_oid(proc)
@@ -64,7 +63,7 @@ def _operator_of(proc: int) -> str | None:
     return _operators().get(proc)
 
 
-@cache
+@lru_cache(maxsize=1)  # it yields, so a simulation must be able to forget it
 def _operators() -> dict[int, str]:
     return {row.oprcode: row.oprname for source in sorted(EVERY, reverse=True) for row in pgdata.operators(source)}
 
