@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 from rich import box
@@ -187,10 +187,14 @@ def jobs(found: dict[str, Any], *, failing: bool = False) -> list[Table]:
         for job in node.get("jobs") or ():
             if job["failing"] or not failing:
                 state = "FAILING" if job["failing"] else "running" if job["running"] else "ended"
-                success = shown_moment(job["succeeded_us"]) if job["succeeded_us"] else "-"
-                error = f"{shown_moment(job['failed_us'])}: {job['error'] or 'a superuser sees why'}"
+                success = _second(job["succeeded_us"])
+                error = f"{_second(job['failed_us'])}: {job['error'] or 'a superuser sees why'}"
                 table.add_row(str(node["id"]), job["name"], state, success, Text(error if job["failures"] else "-"))
     return [table] if table.row_count else []
+
+
+def _second(us: int) -> str:
+    return datetime.fromtimestamp(us // 1_000_000, UTC).astimezone().isoformat(" ") if us else "-"
 
 
 def locks(found: dict[str, Any]) -> list[Table]:
