@@ -11,7 +11,7 @@ from shardforge.config import load
 from shardforge.errors import ConsensusError, StorageError
 from shardforge.scheduler.heap import trimming_job
 from shardforge.scheduler.jobs import Runner
-from shardforge.shard.calls.messages import Join, Leave
+from shardforge.shard.calls.controller import Join, Leave
 from shardforge.sql.session.cluster import system_settings
 from tests.inprocess import run, running_node, session_of
 from tests.paths import ROOT
