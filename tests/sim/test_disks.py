@@ -9,6 +9,7 @@ import asyncio
 import errno
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
@@ -17,6 +18,7 @@ import pytest
 from shardforge.shard.disk.full_disk import Room
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.repair import Repair
+from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sim import faults
 from shardforge.sim.run import simulate
@@ -30,7 +32,18 @@ from tests.sim.seeds import assert_noticed
 
 SEEDS = max(12, int(os.environ.get("SIM_SEEDS", "100")) // 20)
 BATCH = 6
-FAULTS = ("damage", "damage", "full-disk", "broken-disk", "crash", "partition", "split", "move")
+FAULTS = (
+    "damage",
+    "damage",
+    "full-disk",
+    "broken-disk",
+    "flaky-disk",
+    "torn-step",
+    "crash",
+    "partition",
+    "split",
+    "move",
+)
 
 
 @pytest.mark.slow
@@ -44,6 +57,24 @@ def test_damaged_replicas_are_made_anew_and_full_ones_go_on(first: int) -> None:
         assert not report.violations, report
         damages += report.damages
     assert damages >= BATCH // 2, "the faults have struck"
+
+
+def test_a_node_with_rocksdb_is_sent_files_and_leaves_none(tmp_path: Path) -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await cluster.session(1)
+        await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+        await cluster.crash(3)
+        await client.run(*(f"INSERT INTO t VALUES ({number})" for number in range(60)))
+        await cluster.restart(3)
+        await until(lambda: cluster[3].host.snapshots.received)
+        await cluster.lead(1, 3)
+        await cluster.restart(1, 2, 3)
+        assert await (await cluster.session(3)).value("SELECT count(*) FROM t") == 60
+        assert cluster[3].host.find(1).machine.engine.path.is_relative_to(tmp_path)
+
+    with patch("tempfile.tempdir", str(tmp_path)), patch.object(Fetch, "_from_pairs", None):
+        run_scene(scene, shards=1, rocksdb=True)
+    assert not any(tmp_path.iterdir())
 
 
 _open = Host.open

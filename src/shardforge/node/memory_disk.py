@@ -15,8 +15,6 @@ from shardforge.versions import OLDEST, VersionState
 class MemoryDisk:
     """It is empty at first. Whoever keeps it can start the node again."""
 
-    name: str = "memory"
-    """Its `Record.files`."""
     node: NodeIdentity | None = None
     identity: ClusterIdentity = field(default=ClusterIdentity("", "", ()))
     key: ClusterKey = field(default_factory=ClusterKey)

@@ -292,6 +292,11 @@ def no_space() -> NoSpaceError:
     return NoSpaceError("could not write data: No space left on device")
 
 
+def repeatable(error: StorageError) -> StorageError:
+    """The error of a call that may be made again: if the disk is full, its caller can wait for room."""
+    return NoSpaceError(error.message) if error.sqlstate == NoSpaceError.default_sqlstate else error
+
+
 def is_full(error: OSError) -> bool:
     """Whether a file operation failed because there is no room."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)

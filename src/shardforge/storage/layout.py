@@ -35,7 +35,7 @@ from google_crc32c import value as crc32c
 from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
-from shardforge.storage.files import OS_FILES, Files, failure, make_durable_folder, matching, write_whole
+from shardforge.storage.files import OS_FILES, Files, failure, make_durable_folder, matching, repeatable, write_whole
 from shardforge.storage.flat_toml import Value, as_toml
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
@@ -564,7 +564,7 @@ class DataDirectory:
         try:
             write_whole(self.files, path, data)
         except OSError as error:
-            raise failure(error, f'write "{path}"') from error
+            raise repeatable(failure(error, f'write "{path}"')) from error
 
     def close(self) -> None:
         """Let another process use the directory."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -23,6 +24,7 @@ from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.sim.disks import SimDisk, SimMemoryDisk
 from shardforge.sim.files import SimFiles
 from shardforge.storage import mvcc
+from shardforge.storage.files import NoSpaceError
 from shardforge.storage.layout import DataDirectory
 
 SHARD, CHILD = ShardDescriptor(1, Span(b"", b"s")), ShardDescriptor(2, Span(b"m", b"s"))
@@ -93,3 +95,13 @@ def test_a_step_can_be_repeated_wherever_it_has_failed(step: Callable[[Process],
         assert process.state() == Process(disk.crash()).state() == STEPS[step], failing
         if next(made) <= 0:
             break
+
+
+@pytest.mark.parametrize("step", [Process.install, Process.split])
+def test_a_step_that_finds_the_disk_full_lets_its_replica_wait_for_room(step: Callable[[Process], None]) -> None:
+    for free in range(0, 600, 20):
+        disk = SimMemoryDisk(SimFiles("disk", Random(0)))
+        process = Process(disk, SHARD)
+        disk.files.fill(free)
+        with suppress(NoSpaceError):
+            step(process)

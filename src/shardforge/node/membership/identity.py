@@ -228,7 +228,7 @@ class LocalIdentity:
         for shard in self._own_first_shards():
             files_in_memory(disk.shards, shard)
         disk.key, disk.version = self.key, VersionState.at(founding.version)
-        disk.record = Record(address=founding.nodes.get(self.id, ""), files=disk.name)
+        disk.record = Record(address=founding.nodes.get(self.id, ""), files=name_of_files(disk))
         disk.node = NodeIdentity(self.id, founding.cluster_id or self._uuid(), self._config.cluster.name, founder=False)
         return disk.node
 

@@ -80,7 +80,7 @@ def name_of_files(directory: DataDirectory | MemoryDisk) -> str:
     It names the lock. So whoever finds the same name in the record knows that the process which wrote it has ended.
     """
     if isinstance(directory, MemoryDisk):
-        return directory.name
+        return "memory"
     try:
         return directory.files.identity(directory.path / LOCK_FILE)
     except OSError:

@@ -149,8 +149,6 @@ class MemoryFiles(ShardFiles):
 
     def open(self) -> tuple[Engine, ShardLog]:
         """The engine and the log, as they were left."""
-        if self.log.damage is not None:
-            raise self.log.damage
         if self.engine.closed:
             self.engine = self.engine.crash(self.engine.unflushed_count)  # closed in order: nothing is lost
             self.log = self.log.crash()  # what was not synced may be, or not

@@ -113,7 +113,7 @@ class MemoryLog:
         self._base = (0, 0)
         self._hard = HardState(0, 0, 0)
         self.damage: DamageError | None = None
-        """Set by tests and simulation: a log that cannot be read any more."""
+        """Set by tests: a log that cannot be read any more."""
         self._synced = (self._hard, list[Entry](), self._base)
 
     @property
@@ -188,7 +188,7 @@ class MemoryLog:
         self._hard = HardState(term, vote, commit)
 
     def try_write(self) -> int | None:
-        """Leave it to `sync`, for which a simulated disk takes its time."""
+        """Leave it to `sync`: memory has no file."""
         return None
 
     def synced(self, error: OSError | None) -> None:
@@ -221,7 +221,6 @@ class MemoryLog:
         log._hard, entries, log._base = self._synced
         log._entries = list(entries)
         log._synced = (log._hard, list(entries), log._base)
-        log.damage = self.damage
         return log
 
     def close(self) -> None:

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError, unreadable
-from shardforge.storage.files import OS_FILES, Files, NoSpaceError, failure, is_full, matching
+from shardforge.storage.files import OS_FILES, Files, NoSpaceError, failure, is_full, matching, repeatable
 from shardforge.storage.wal.format import (
     BASE,
     CUT,
@@ -137,10 +137,10 @@ class RaftLog:
             log._recover()
         except OSError as error:
             log.close()
-            raise failure(error, f"open the log {folder}") from error
-        except StorageError:
+            raise repeatable(failure(error, f"open the log {folder}")) from error
+        except StorageError as refusal:
             log.close()
-            raise
+            raise repeatable(refusal) from refusal.__cause__
         return log
 
     def _recover(self) -> None:
