@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from contextlib import suppress
 from typing import get_args
 
 from shardforge.ids import META_SHARD
@@ -39,8 +38,8 @@ async def crash_amid_step(world: World, node: SimNode, seconds: float) -> None:
 
     if node.running and node.id not in world.failing:
         world.failing[node.id] = fails
-        with suppress(TimeoutError):
-            await asyncio.wait_for(gone.wait(), WAIT_SECONDS + seconds)
+        asyncio.get_running_loop().call_later(WAIT_SECONDS + seconds, gone.set)
+        await gone.wait()
         await node.crash()
         del world.failing[node.id]
         await asyncio.sleep(seconds)

@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,7 +22,7 @@ from shardforge.shard.snapshot.transfer import FILE_PIECE, LIST_FILES, METHOD, P
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import Export
-from shardforge.storage.files import Measure, OsFiles
+from shardforge.storage.files import Measure
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.engine_folders import new_folder, remove
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -138,7 +139,8 @@ async def test_a_damaged_file_is_not_taken(pair: Pair, name: str, at: float) -> 
 
 
 async def test_files_that_would_fill_the_disk_are_not_pulled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OsFiles, "measure", lambda *_: Measure(100_000, 1 << 30))
+    small = SimpleNamespace(measure=lambda _: Measure(100_000, 1 << 30))
+    monkeypatch.setattr("shardforge.storage.rocksdb.shipping.OS_FILES", small)
     with pytest.raises(DatabaseError) as raised:
         await pair.copy()
     assert raised.value.sqlstate == "53100"

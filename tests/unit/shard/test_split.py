@@ -146,8 +146,8 @@ def test_a_child_on_disk_holds_its_keys_and_begins_its_own_log(tmp_path: Path) -
     )
     made = files.fork(_division(), engine)
     assert made is not None
-    assert files.fork(_division(), engine) is None, "a replay leaves it alone"
     child, child_log = made.open()
+    assert files.fork(_division(), engine) is None, "a replay leaves it alone"
     assert list(child.scan(b"v", b"w")) == [(mvcc.put_version(HIGH, 6, b"")[0], b"high")]
     assert not list(child.scan(b"i", b"j"))
     assert mvcc.record(child, HIGH, 2) == b"high"
