@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import select
 import subprocess
-import sys
 import tempfile
 import urllib.error
 import urllib.request
@@ -42,10 +41,9 @@ def command(
 
 def command_at(node: ServerProcess, *arguments: object) -> subprocess.CompletedProcess[str]:
     """Run `shardforge` on a node's own machine, against that node."""
-    words = [*map(str, arguments), "--host", f"127.0.0.1:{node.port}"]
     if not node.prefix:
-        return command(*words)
-    line = [*node.prefix, sys.executable, "-m", "shardforge", *words]
+        return command(*arguments, "--host", f"127.0.0.1:{node.port}")
+    line = node.command_line(*arguments)
     return subprocess.run(line, capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
 
 

@@ -6,11 +6,9 @@ import contextlib
 import re
 from pathlib import Path
 
-import msgspec
 import psycopg
 
 from shardforge.cli.cluster import ask_status
-from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from tests.e2e.commands import fetch
 from tests.e2e.servers import ServerProcess
@@ -96,9 +94,7 @@ def give(machine: ServerProcess, shard: int, target: int) -> None:
             voters = [node for one in status["shards"] if one["id"] == shard for node in one["voters"]]
             here = [node for node in voters if machines[node] == machines.get(target)]
             if here and target not in here:
-                Remote(machine.advertised).ask(
-                    "shard.move", msgspec.msgpack.encode((shard, here[0], target)), SECONDS_MAX
-                )
+                machine.ask("shard.move", (shard, here[0], target), SECONDS_MAX)
             return here == [target]
         return False
 

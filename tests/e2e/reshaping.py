@@ -10,10 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import psycopg
 
-from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from tests.e2e import tripwire
 from tests.e2e.clusters import ClusterProcesses
@@ -31,14 +29,11 @@ BATCH = 500
 @contextmanager
 def three_nodes(folder: Path, settings: dict[str, str]) -> Iterator[ClusterProcesses]:
     """Nodes with tripwires, and two empty tables."""
-    cluster = ClusterProcesses(folder, settings={"SHARDFORGE_SECURITY_AUTHENTICATION": "trust", **settings})
-    cluster.prepare = tripwire.lay_wires
-    try:
+    with ClusterProcesses(folder, settings={"SHARDFORGE_SECURITY_AUTHENTICATION": "trust", **settings}) as cluster:
+        cluster.prepare = tripwire.lay_wires
         cluster.grow(3)
         insist(cluster, lambda connection: connection.execute(TABLES))
         yield cluster
-    finally:
-        cluster.kill()
 
 
 def fill(cluster: ClusterProcesses, rows: int) -> None:
@@ -108,7 +103,7 @@ def ask(cluster: ClusterProcesses, method: str, body: object) -> bool:
     """Ask the controller what `shardforge shard split` and `merge` ask. Return whether it has said that it is done."""
     node = cluster.nodes[cluster.controller()]
     try:
-        Remote(f"{node.host}:{node.port}").ask(method, msgspec.msgpack.encode(body))
+        node.ask(method, body)
     except DatabaseError:
         return False
     return True

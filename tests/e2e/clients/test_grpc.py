@@ -201,8 +201,7 @@ def test_a_minority_says_so(three: tuple[Cluster, dict[int, Client]]) -> None:
 
 
 def test_real_nodes_and_one_that_leaves(tmp_path: Path) -> None:
-    made = ClusterProcesses(tmp_path)
-    try:
+    with ClusterProcesses(tmp_path) as made:
         made.grow(3)
         controller = made.controller()
         number = next(n for n in made.nodes if n != controller)
@@ -213,5 +212,3 @@ def test_real_nodes_and_one_that_leaves(tmp_path: Path) -> None:
                 client.leave(9)
             made.leave(controller).ended()
             assert again(lambda: client.execute("SELECT * FROM t")).rows == [(1,)]
-    finally:
-        made.kill()

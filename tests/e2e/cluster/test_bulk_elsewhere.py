@@ -20,8 +20,7 @@ SUMS = "SELECT count(*), sum(n), (SELECT id FROM t WHERE name = 'name 77777'), (
 
 
 def test_loads_builds_large_values_and_backups(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, settings={"SHARDFORGE_REPLICATION_FACTOR": "1"})
-    try:
+    with ClusterProcesses(tmp_path, settings={"SHARDFORGE_REPLICATION_FACTOR": "1"}) as cluster:
         cluster.add()
         node = cluster.add()
         with node.connect() as client:
@@ -41,5 +40,3 @@ def test_loads_builds_large_values_and_backups(tmp_path: Path) -> None:
         with psycopg.connect(node.dsn, dbname="restored") as client:
             assert client.execute(SUMS).fetchone() == expected
         assert 1 not in copies(node)
-    finally:
-        cluster.kill()

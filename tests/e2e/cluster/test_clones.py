@@ -19,9 +19,8 @@ pytestmark = pytest.mark.e2e
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(tmp_path)
-    yield made
-    made.kill()
+    with ClusterProcesses(tmp_path) as made:
+        yield made
 
 
 def filled(cluster: ClusterProcesses, machines: int, processes: int = 1) -> None:
@@ -42,7 +41,7 @@ def test_a_copy_of_the_running_controller_stops_for_good_until_it_is_made_a_clus
     filled(cluster, 3)
     node = cluster.nodes[cluster.controller()]
     copy = copy_of(node)
-    cluster.left.append(copy)
+    cluster.started.append(copy)
     with node.connect(autocommit=False) as client:
         client.execute("INSERT INTO t VALUES (11)")
         assert f"at {node.advertised}" in refusal_of(copy)

@@ -28,20 +28,16 @@ STARVED_SHARE = 0.8
 @pytest.fixture(scope="module")
 def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
     """Three nodes. Each test leaves all of them running."""
-    made = ClusterProcesses(module_path)
-    try:
+    with ClusterProcesses(module_path) as made:
         made.grow(3)
         yield made
-    finally:
-        made.kill()
 
 
 @pytest.fixture
 def own(tmp_path: Path) -> Iterator[ClusterProcesses]:
     """A cluster without nodes yet, for a test that changes its members."""
-    made = ClusterProcesses(tmp_path)
-    yield made
-    made.kill()
+    with ClusterProcesses(tmp_path) as made:
+        yield made
 
 
 def run(*arguments: str) -> str:

@@ -28,13 +28,10 @@ SETTINGS = {
 
 
 @pytest.fixture
-def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(module_path, settings=SETTINGS)
-    try:
+def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
+    with ClusterProcesses(tmp_path, settings=SETTINGS) as made:
         made.grow(3)
         yield made
-    finally:
-        made.kill()
 
 
 def loads_split(status: dict[str, Any]) -> list[str]:

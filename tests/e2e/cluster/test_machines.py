@@ -36,9 +36,8 @@ def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
         "SHARDFORGE_SHARDING_STRATEGY": "hash",
         "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "3",
     }
-    made = ClusterProcesses(tmp_path, settings=settings)
-    yield made
-    made.kill()
+    with ClusterProcesses(tmp_path, settings=settings) as made:
+        yield made
 
 
 def founded(cluster: ClusterProcesses) -> ServerProcess:

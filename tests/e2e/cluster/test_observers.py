@@ -24,16 +24,13 @@ OBSERVER = 4
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
     """Three voters and an observer."""
-    made = ClusterProcesses(tmp_path, settings=STEADY)
-    try:
+    with ClusterProcesses(tmp_path, settings=STEADY) as made:
         made.grow(3)
         insist(made, lambda connection: connection.execute("CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY, v int)"))
         rows = "INSERT INTO t SELECT i, i FROM generate_series(1, 5000) i ON CONFLICT DO NOTHING"
         insist(made, lambda connection: connection.execute(rows))
         made.add("--observer", "--metrics-port", str(free_port()))
         yield made
-    finally:
-        made.kill()
 
 
 def figures(port: int) -> dict[str, float]:

@@ -29,9 +29,8 @@ def network() -> Iterator[Network]:
 @pytest.fixture
 def cluster(tmp_path: Path, network: Network) -> Iterator[ClusterProcesses]:
     trust = {"SHARDFORGE_SECURITY_AUTHENTICATION": "trust"}
-    made = ClusterProcesses(tmp_path, network=network, settings=trust)
-    yield made
-    made.kill()
+    with ClusterProcesses(tmp_path, network=network, settings=trust) as made:
+        yield made
 
 
 def refused(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> str | None:

@@ -19,8 +19,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 @pytest.mark.skipif(shutil.which("cc") is None, reason="it takes a C compiler")
 def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -> None:
     disks, ports = Disks(tmp_path), {number: free_port() for number in (1, 2, 3)}
-    cluster = ClusterProcesses(tmp_path, settings=disks.settings)
-    try:
+    with ClusterProcesses(tmp_path, settings=disks.settings) as cluster:
         for port in ports.values():
             cluster.add("--metrics-port", str(port))
         sick = cluster.until(lambda status: status["health"] == "healthy")["serving_node"]
@@ -40,8 +39,6 @@ def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -
             cluster.until(lambda status: status["health"] == "healthy")
             assert client.execute("SELECT id FROM t").fetchall() == [(1,)]
         cluster.verify()
-    finally:
-        cluster.kill()
 
 
 def test_a_cluster_works_with_200_ms_between_its_nodes(tmp_path: Path) -> None:

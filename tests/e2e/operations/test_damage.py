@@ -30,8 +30,7 @@ ROWS = 3000
 
 @pytest.fixture(scope="module")
 def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(module_path, settings=SETTINGS)
-    try:
+    with ClusterProcesses(module_path, settings=SETTINGS) as made:
         made.grow(3)
         with made.connect() as connection:
             connection.execute("CREATE TABLE filled (id int PRIMARY KEY, v text)")
@@ -43,8 +42,6 @@ def cluster(module_path: Path) -> Iterator[ClusterProcesses]:
             for _ in range(200):
                 connection.execute("UPDATE counted SET n = n + 1")
         yield made
-    finally:
-        made.kill()
 
 
 @contextmanager

@@ -23,8 +23,7 @@ def recover(*arguments: str, answer: str = "") -> subprocess.CompletedProcess[st
 
 
 def test_one_node_of_three_goes_on(tmp_path: Path) -> None:
-    made = ClusterProcesses(tmp_path, settings=SETTINGS)
-    try:
+    with ClusterProcesses(tmp_path, settings=SETTINGS) as made:
         made.grow(3)
         with made.connect() as connection:
             connection.execute("CREATE TABLE t (a int PRIMARY KEY, b text UNIQUE)")
@@ -66,5 +65,3 @@ def test_one_node_of_three_goes_on(tmp_path: Path) -> None:
         made.until(lambda status: status["serving_node"] not in (None, 0, 3))
         with made.connect() as connection:  # the newcomers serve without it
             assert connection.execute("SELECT count(*) FROM t").fetchone() == (count + 1,)
-    finally:
-        made.kill()

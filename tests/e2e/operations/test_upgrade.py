@@ -13,6 +13,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from shardforge.errors import NetworkError
 from shardforge.storage.layout import DataDirectory
 from shardforge.versions import NEWEST
 from tests.e2e.clusters import ClusterProcesses
@@ -68,8 +69,7 @@ def logged(node: ServerProcess, text: str) -> bool:
 def test_nothing_is_lost(
     end: Callable[[ServerProcess], object], tmp_path: Path, released: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = ClusterProcesses(tmp_path, settings={"PYTHONPATH": str(released)})
-    try:
+    with ClusterProcesses(tmp_path, settings={"PYTHONPATH": str(released)}) as cluster:
         *others, early = (cluster.add() for _ in range(3))
         until(lambda: has_three_voters(early))
         monkeypatch.setenv("PGPASSWORD", "a good one")
@@ -77,7 +77,7 @@ def test_nothing_is_lost(
         insist(cluster, lambda connection: connection.execute("ALTER ROLE shardforge PASSWORD 'a good one'"))
         insist(cluster, lambda connection: write(connection, 0))
         end(early)
-        with pytest.raises(AssertionError, match="still runs an older release"):
+        with pytest.raises(NetworkError, match="still runs an older release"):
             upgrade(early)
         for node in others:
             end(node)
@@ -107,10 +107,8 @@ def test_nothing_is_lost(
             cluster.settle()
         assert [node["alive"] for node in cluster.status()["nodes"]] == [True] * 3
         del cluster.settings["PYTHONPATH"]
-        with pytest.raises(AssertionError, match="needs the cluster key"):
+        with pytest.raises(NetworkError, match="needs the cluster key"):
             cluster.add()
-    finally:
-        cluster.kill()
 
 
 def test_a_cluster_that_the_previous_release_holds_at_0_4_takes_no_node_of_this_one(tmp_path: Path) -> None:
@@ -132,11 +130,11 @@ def test_a_cluster_that_the_previous_release_holds_at_0_4_takes_no_node_of_this_
         second.start()
         second.stop()
         second.settings = {}
-        with pytest.raises(AssertionError, match="node 1 still runs an older release"):
+        with pytest.raises(NetworkError, match="node 1 still runs an older release"):
             second.start()
         second.settings = of_0_4  # the way back is still open
         second.start()
-        with pytest.raises(AssertionError, match="cannot join a cluster whose version is before"):
+        with pytest.raises(NetworkError, match="cannot join a cluster whose version is before"):
             newcomer.start()
         assert DataDirectory.known(newcomer.data) is None
     finally:

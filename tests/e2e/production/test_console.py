@@ -42,13 +42,10 @@ def port() -> int:
 
 @pytest.fixture
 def cluster(tmp_path: Path, port: int) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(tmp_path, settings={"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4"})
-    try:
+    with ClusterProcesses(tmp_path, settings={"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4"}) as made:
         made.add("--metrics-port", str(port))
         made.grow(3)
         yield made
-    finally:
-        made.kill()
 
 
 def photograph(page: Page, name: str) -> None:

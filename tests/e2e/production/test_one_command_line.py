@@ -20,9 +20,8 @@ pytestmark = pytest.mark.e2e
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(tmp_path)
-    yield made
-    made.kill()
+    with ClusterProcesses(tmp_path) as made:
+        yield made
 
 
 def whole_with(cluster: ClusterProcesses, ids: set[int]) -> dict:

@@ -34,12 +34,9 @@ def postgres(programs: Path) -> Iterator[Running]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    made = ClusterProcesses(tmp_path, settings={"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4"})
-    try:
+    with ClusterProcesses(tmp_path, settings={"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "4"}) as made:
         made.grow(3)
         yield made
-    finally:
-        made.kill()
 
 
 def run(*command: object) -> str:

@@ -1,0 +1,207 @@
+"""A cluster of real processes on this machine. The demo, the tests and the benchmarks all start theirs here."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Generic, Self, TypeVar
+
+import msgspec
+
+from shardforge.cli.cluster import ask_status
+from shardforge.cli.remote import ASK_SECONDS, Remote
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+
+READY_SECONDS_MAX = 180.0
+END_SECONDS_MAX = 20.0
+POLL_SECONDS = 0.1
+
+Status = dict[str, Any]
+
+
+class NodeProcess:
+    """One `shardforge start`, over a data directory that outlives it."""
+
+    def __init__(self, data: Path, log: Path, port: int = 0) -> None:
+        """`log` gets its standard error. Without a port, the first start chooses one."""
+        self.data, self.log, self.port = data, log, port
+        self.host = self.bind_host = "127.0.0.1"
+        self.settings: dict[str, str] = {}
+        """Further variables of its environment."""
+        self.arguments: tuple[str, ...] = ()
+        self.prefix: tuple[str, ...] = ()
+        """What is put before its commands."""
+        self.module = "shardforge"
+        self.is_detached = False
+        """Whether the terminal's Ctrl-C passes it by."""
+        self.process: subprocess.Popen[bytes] | None = None
+        self.greeting = ""
+
+    @property
+    def address(self) -> str:
+        """Where clients reach it."""
+        return f"{self.host}:{self.port}"
+
+    @property
+    def advertised(self) -> str:
+        """Where other nodes reach it."""
+        return self.settings.get("SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS", self.address)
+
+    @property
+    def dsn(self) -> str:
+        return f"host={self.host} port={self.port} user=shardforge dbname=shardforge"
+
+    def command_line(self, *words: object) -> list[str]:
+        """A command against this node, on its own machine."""
+        return [*self.prefix, sys.executable, "-m", "shardforge", *map(str, words), "--host", f"127.0.0.1:{self.port}"]
+
+    def ask(self, method: str, argument: object, seconds: float = ASK_SECONDS) -> bytes:
+        """Make a request as a command does. Raises DatabaseError."""
+        return Remote(self.address).ask(method, msgspec.msgpack.encode(argument), seconds)
+
+    def start(self) -> float:
+        """Start it, and return the seconds until it is ready. Raises NetworkError."""
+        self.log.parent.mkdir(parents=True, exist_ok=True)
+        words = ["start", "--data-dir", str(self.data), "--bind", f"{self.bind_host}:{self.port}", *self.arguments]
+        begun, said = time.monotonic(), b""
+        self.process = self._launch(words)
+        output = self.process.stdout
+        assert output is not None, "a pipe"
+        while b"is ready" not in said:
+            piece = os.read(output.fileno(), 4096) if select.select([output], [], [], READY_SECONDS_MAX)[0] else b""
+            if not piece:
+                self.kill()
+                raise NetworkError(f"a node did not start: {self.log.read_text()[-4000:]}", "08006")
+            said += piece
+        self.greeting = said.decode()
+        self.port = self.port or int(self.greeting.split(" -p ")[1].split()[0])
+        return time.monotonic() - begun
+
+    def _launch(self, words: list[str]) -> subprocess.Popen[bytes]:
+        line, env = [*self.prefix, sys.executable, "-m", self.module, *words], os.environ | self.settings
+        with self.log.open("ab") as log:
+            return subprocess.Popen(
+                line, stdout=subprocess.PIPE, stderr=log, env=env, start_new_session=self.is_detached
+            )
+
+    def send(self, number: signal.Signals) -> None:
+        assert self.process is not None, "started"
+        self.process.send_signal(number)
+
+    def ended(self, seconds: float | None = END_SECONDS_MAX) -> int:
+        """Wait until it has ended, and return its exit code. Raises TimeoutExpired."""
+        assert self.process is not None, "started"
+        code = self.process.wait(seconds)
+        if self.process.stdout is not None:
+            self.process.stdout.close()
+        self.process = None
+        return code
+
+    def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
+        """Ask it to stop, and return its exit code."""
+        self.send(number)
+        return self.ended()
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
+            self.ended(None)
+
+
+_Node = TypeVar("_Node", bound=NodeProcess)
+
+
+class ProcessCluster(Generic[_Node]):
+    """Nodes by their numbers, which count from 1. The end of a `with` block kills those that still run."""
+
+    def __init__(self, make: Callable[[int], _Node]) -> None:
+        """`make` returns the node of a number, which is not started yet."""
+        self.nodes: dict[int, _Node] = {}
+        self.patience_seconds = 60.0
+        self.started: list[_Node] = []
+        """Those that are no longer members too."""
+        self._make = make
+        self._numbers = itertools.count(1)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def add(self, *arguments: str) -> _Node:
+        """Start one more node, which joins the others."""
+        number = next(self._numbers)
+        node = self._make(number)
+        self.started.append(node)
+        joins = [word for first in list(self.nodes.values())[:1] for word in ("--join", first.advertised)]
+        node.arguments = (*joins, *node.arguments, *arguments)
+        node.start()
+        self.nodes[number] = node
+        return node
+
+    def grow(self, count: int) -> None:
+        """Add nodes until there are `count`, and wait until every shard has its replicas."""
+        while len(self.nodes) < count:
+            self.add()
+        self.settle()
+
+    @property
+    def running(self) -> list[_Node]:
+        return [node for node in self.nodes.values() if node.process is not None]
+
+    def status(self) -> Status:
+        """The status from the first node that answers. Raises DatabaseError."""
+        failure: DatabaseError = NetworkError("no node runs", "08006")
+        for node in self.running:
+            try:
+                return ask_status(node.address)
+            except DatabaseError as error:
+                failure = error
+        raise failure
+
+    def until(self, wanted: Callable[[Status], object]) -> Status:
+        """Return the first status that is as wanted. Raises DatabaseError."""
+        deadline = time.monotonic() + self.patience_seconds
+        while not wanted(status := self.status()):
+            if time.monotonic() > deadline:
+                late = ConsensusError("the cluster does not settle")
+                late.add_note(str(status))
+                raise late
+            time.sleep(POLL_SECONDS)
+        return status
+
+    def settle(self) -> Status:
+        """Return the status once every shard has a leader, and all the replicas that there are nodes for."""
+
+        def is_settled(status: Status) -> object:
+            nodes = len(status["nodes"])
+            everywhere = all(len(shard["voters"] + shard["learners"]) == nodes for shard in status["shards"])
+            whole = everywhere if nodes < status["copies_wanted"] else not status["under_replicated_shards"]
+            return whole and not status["unavailable_shards"] and status["serving_node"]
+
+        return self.until(is_settled)
+
+    def stop(self) -> None:
+        """Ask each node to stop, the first one last."""
+        for node in reversed(self.running):
+            with suppress(subprocess.TimeoutExpired):
+                node.stop()
+            node.kill()
+
+    def kill(self) -> None:
+        for node in (*self.nodes.values(), *self.started):
+            node.kill()
+
+
+def data_shards(status: Status) -> list[dict[str, Any]]:
+    """All shards but the meta shard."""
+    return [shard for shard in status["shards"] if shard["id"]]
