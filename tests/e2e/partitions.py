@@ -102,21 +102,10 @@ class Namespaces:
 
     def cut_off(self, number: int, others: set[int]) -> None:
         """Each believes that the other is at a hardware address that nobody has."""
+        entry = f"lladdr {NOWHERE} dev eth0 nud permanent"
         for other in others:
             for here, there in ((number, other), (other, number)):
-                _ip(
-                    "-n",
-                    self._space(here),
-                    "neigh",
-                    "replace",
-                    self._address(there),
-                    "lladdr",
-                    NOWHERE,
-                    "dev",
-                    "eth0",
-                    "nud",
-                    "permanent",
-                )
+                _ip(*f"-n {self._space(here)} neigh replace {self._address(there)} {entry}".split())
                 self._cuts.add((here, there))
 
     def heal(self) -> None:

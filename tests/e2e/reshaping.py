@@ -14,8 +14,8 @@ import psycopg
 
 from shardforge.errors import DatabaseError
 from tests.e2e import tripwire
+from tests.e2e.client import insist
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.load import insist
 from tests.e2e.waiting import until
 
 TABLES = """

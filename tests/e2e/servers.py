@@ -50,7 +50,7 @@ class ServerProcess(NodeProcess):
         """What a fork runs before the program."""
 
     def __str__(self) -> str:
-        return self.folder.name
+        return f"{self.folder.name} at {self.address}"
 
     def _launch(self, words: list[str]) -> Any:
         with self.log.open("ab") as log:

@@ -41,6 +41,9 @@ class Service:
         self._process: subprocess.Popen[bytes] | None = None
         folder.mkdir(parents=True)
 
+    def __str__(self) -> str:
+        return self.folder.name
+
     def start(self) -> None:
         """Start it, and wait until it serves. It gets none of the user's variables, and so no credentials or proxy."""
         log = self.folder / "log"

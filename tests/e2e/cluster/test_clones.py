@@ -10,8 +10,8 @@ import pytest
 
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.commands import command
-from tests.e2e.harnesses.clones import clone_beside, clone_in_its_pause, copy_of, refusal_of, serves_at_its_address
 from tests.e2e.servers import ServerProcess, free_port
+from tests.e2e.soaks.clones import clone_beside, clone_in_its_pause, copy_of, refusal_of, serves_at_its_address
 from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e

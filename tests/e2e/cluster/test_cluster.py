@@ -12,11 +12,13 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.e2e.client import RETRIABLE
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.commands import command
-from tests.e2e.harnesses import failover as failover_harness
-from tests.e2e.load import RETRIABLE, load
 from tests.e2e.servers import ServerProcess, free_port
+from tests.e2e.soaks.rows import soaks_of
+from tests.e2e.soaks.runner import play, running
+from tests.e2e.soaks.writers import FAILOVER
 
 pytestmark = pytest.mark.e2e
 
@@ -132,8 +134,8 @@ def change_many_rows(cluster: ClusterProcesses, table: str) -> None:
 
 
 def test_kills_of_the_controller_lose_nothing_acknowledged(cluster: ClusterProcesses) -> None:
-    pauses = failover_harness.run(cluster, kills=3, writers=3)
-    assert len(pauses) == 3
+    played = play(*soaks_of("failover", "rounds=3", "limits="), cluster)
+    assert len(played.times[FAILOVER]) == 3
 
 
 @pytest.mark.parametrize("how", ["killed", "frozen"])
@@ -166,47 +168,41 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(own: ClusterProce
     cluster = own
     cluster.settings["SHARDFORGE_REPLICATION_FACTOR"] = "5"
     cluster.grow(1)
-    with load(cluster) as clients:
+    with running(*soaks_of("inserts", "nodes=1"), cluster) as clients:
         for count in (3, 5):
             cluster.grow(count)
-            clients.knows(cluster.dsn)
             clients.go_on()
         status = cluster.status()
         assert all(shard["voters"] == [1, 2, 3, 4, 5] for shard in status["shards"])
         cluster.verify()  # under load
         for count in (4, 3, 2, 1):
             cluster.leave(cluster.controller() if count % 2 else max(cluster.nodes))
-            clients.knows(cluster.dsn)
             clients.go_on()
             assert len(cluster.settle()["nodes"]) == count
             if count == 3:
                 cluster.verify()
-        clients.check()
     assert [node.ended() for node in cluster.left] == [0, 0, 0, 0]
 
 
 @pytest.mark.slow
 def test_a_rolling_restart_costs_no_more_than_a_reconnect(cluster: ClusterProcesses) -> None:
-    with load(cluster) as clients:
+    with running(*soaks_of("inserts"), cluster) as clients:
         for node in list(cluster.nodes.values()):
             clients.go_on()
             assert node.stop(signal.SIGTERM) == 0
             clients.go_on()
             node.start()
             cluster.settle()
-        clients.check()
-    cluster.verify()
 
 
 @pytest.mark.slow
 def test_all_nodes_killed_come_back_and_one_at_another_port(cluster: ClusterProcesses) -> None:
     before = cluster.status()
-    with load(cluster) as clients:
+    with running(*soaks_of("inserts"), cluster) as clients:
         clients.go_on()
         cluster.kill()
         moved = cluster.nodes[2]
         moved.port = free_port()
-        clients.knows(cluster.dsn)
         for node in cluster.nodes.values():
             node.start()
         clients.go_on()
@@ -218,7 +214,6 @@ def test_all_nodes_killed_come_back_and_one_at_another_port(cluster: ClusterProc
                 and not found["under_replicated_shards"]
             )
         )
-        clients.check()
     assert status["cluster_id"] == before["cluster_id"]
     assert [node["id"] for node in status["nodes"]] == [1, 2, 3]
     cluster.verify()

@@ -11,9 +11,9 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.e2e.client import insist
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.commands import command
-from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess, free_port
 
 pytestmark = pytest.mark.e2e

@@ -12,9 +12,10 @@ import pytest
 
 from shardforge.cli.cluster import ask_status
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.load import load
 from tests.e2e.partitions import PATIENCE_SECONDS, Network, partitionable, read_only
 from tests.e2e.servers import ServerProcess
+from tests.e2e.soaks.rows import soaks_of
+from tests.e2e.soaks.runner import running
 from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.e2e
@@ -75,8 +76,7 @@ def check_minority(server: ServerProcess, table: str) -> None:
 @pytest.mark.slow
 def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesses, network: Network) -> None:
     cluster.grow(3)
-    with load(cluster, movers=1, appenders=2) as clients:
-        clients.go_on()
+    with running(*soaks_of("inserts", "bank", "append"), cluster) as clients:
         give_each_past_rows(cluster)
         for led in (True, False):  # the controller is cut off, and then another
             clients.go_on()
@@ -101,5 +101,3 @@ def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesse
             with healed.connect() as connection:
                 assert connection.info.parameter_status("in_hot_standby") == "off"
                 connection.execute(f"CREATE TABLE healed_{led} (a int)")
-        clients.check()
-    cluster.verify()

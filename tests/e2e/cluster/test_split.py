@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.client import insist
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.load import insist
 from tests.e2e.reshaping import ask, fill, kill_controller_before, shards_of, three_nodes, writing
 from tests.e2e.waiting import until
 

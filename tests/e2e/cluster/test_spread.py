@@ -9,28 +9,23 @@ from typing import Any
 
 import pytest
 
+from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.commands import command
-from tests.e2e.harnesses.spread import Spread
+from tests.e2e.soaks.rows import soaks_of
+from tests.e2e.soaks.runner import running
+from tests.e2e.soaks.spread import Spread
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
-ROWS = 100_000
-SECONDS_MAX = 180.0
-REST_SECONDS = 5
-LASTING_SECONDS = 4.0
+SMALL = "size=100000 sharding.max_shard_size=1MB sharding.rebalance_threshold=0.2 sharding.rest_sec=5"
 
 
 @pytest.fixture(scope="module")
 def grown(module_path: Path) -> Iterator[Spread]:
-    folder = module_path
-    made = Spread(folder, rows=ROWS, size="1MB", threshold=0.2, seconds=SECONDS_MAX, rest=REST_SECONDS)
-    try:
-        made.load(3)
-        made.join(2)
-        made.kill()  # now, while replicas move to the new nodes
-        yield made
-    finally:
-        made.close()
+    """In the end the shards must be spread again, and nothing may be lost."""
+    with running(*soaks_of("spread", *SMALL.split()), ClusterProcesses(module_path)) as run:
+        run.strike("kill:any")  # now, while replicas move to the new nodes
+        yield run.workload(Spread)
 
 
 def shard_command(grown: Spread, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -45,7 +40,7 @@ def shard_of(grown: Spread, number: int) -> dict[str, Any]:
 
 
 def test_shards_spread_over_nodes_that_join_although_one_dies_in_mid_move(grown: Spread) -> None:
-    grown.spread(LASTING_SECONDS)
+    grown.await_balance()
     shards = grown.cluster.status()["shards"]
     assert len(shards) > 8, "they were split"
 
@@ -78,5 +73,3 @@ def test_shards_are_scattered_by_hand_and_nothing_is_lost(grown: Spread) -> None
     assert "replicas move" in done.stdout
     done = shard_command(grown, "scatter")
     assert done.returncode == 0, done.stderr
-    grown.spread(LASTING_SECONDS)
-    grown.check()

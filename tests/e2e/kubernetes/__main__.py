@@ -17,11 +17,12 @@ from functools import partial
 from pathlib import Path
 
 from shardforge import __version__
+from tests.e2e.client import Client, longest_pause
 from tests.e2e.commands import command
 from tests.e2e.kubernetes.container import GIVEN_UP, Container
 from tests.e2e.kubernetes.control_plane import Object, control_plane, isolate, require_programs
 from tests.e2e.kubernetes.kubelet import kubelet
-from tests.e2e.kubernetes.release import CHART, NAME, PacedWriter, Release, writing
+from tests.e2e.kubernetes.release import CHART, NAME, Release, writing
 from tests.golden.releases import PREVIOUS_RELEASE
 from tests.paths import ROOT
 
@@ -161,9 +162,9 @@ def unpack_previous_release(folder: Path) -> None:
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
 
 
-def have_written(writers: list[PacedWriter], moment: float) -> bool:
+def have_written(writers: list[Client], moment: float) -> bool:
     """Whether each has had an acknowledgement since then."""
-    return all(writer.last > moment for writer in writers)
+    return all(writer.has_succeeded(moment) for writer in writers)
 
 
 def let_go(release: Release) -> None:
@@ -201,13 +202,11 @@ def live(release: Release, steps: list[Callable[[Release], None]], *, outage: bo
             release.settle()
             ended = time.monotonic()
             release.wait("all writers go on", partial(have_written, writers, ended))
-            pause = max(writer.longest for writer in writers)
+            pause = max(longest_pause(writer.successes, began) for writer in writers)
             if step not in (hang, hang_deleted):  # a session at a node that hangs stands until that is killed
                 pauses.append(pause)
             print(f"  it took {ended - began:.0f} s, and a writer stood for at most {pause:.1f} s")
-            for writer in writers:
-                writer.longest = 0.0
-    print(f"All {sum(len(writer.acknowledged) for writer in writers)} acknowledged commits are there.")
+    print(f"All {sum(len(writer.successes) for writer in writers)} acknowledged commits are there.")
     if outage:
         print(let_go.__doc__)
         let_go(release)

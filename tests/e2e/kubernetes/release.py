@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import secrets
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -19,11 +18,10 @@ from shardforge.cli.cluster import ask_status
 from shardforge.cli.remote import Remote
 from shardforge.config import SecurityConfig
 from shardforge.errors import DatabaseError
-from tests.e2e.client import Connection
+from tests.e2e.client import Client, Writer
 from tests.e2e.commands import command
 from tests.e2e.kubernetes.control_plane import ControlPlane, Object, RefusedError
 from tests.e2e.kubernetes.kubelet import Kubelet
-from tests.e2e.load import Writer
 from tests.paths import ROOT
 
 CHART = ROOT / "deploy" / "helm" / "shardforge"
@@ -157,35 +155,21 @@ def _encoded(files: dict[str, bytes]) -> dict[str, str]:
     return {name: base64.b64encode(content).decode() for name, content in files.items()}
 
 
-class PacedWriter(Writer):
-    """A writer that leaves the cores to the nodes."""
-
-    def step(self, connection: Connection) -> None:
-        """Rest, and insert the next number."""
-        self.stop.wait(PACE_SECONDS)
-        super().step(connection)
-
-
 @contextmanager
-def writing(release: Release) -> Iterator[list[PacedWriter]]:
+def writing(release: Release) -> Iterator[list[Client]]:
     """Writers into one table. At the end, it must hold what they were told."""
     with psycopg.connect(release.dsn, autocommit=True, connect_timeout=30) as connection:
-        connection.execute("CREATE TABLE kept (writer int, value int, PRIMARY KEY (writer, value))")
-    stop = threading.Event()
-    writers = [PacedWriter(number, release.dsn, stop) for number in range(WRITERS)]
-    threads = [threading.Thread(target=writer.run, daemon=True) for writer in writers]
-    for thread in threads:
-        thread.start()
+        connection.execute(Writer.TABLE)
+    writers, dsn = [Writer(number) for number in range(WRITERS)], release.dsn
+    clients = [Client(writer, lambda: dsn, lambda: PACE_SECONDS) for writer in writers]
     try:
-        release.wait("all writers write", lambda: all(writer.last for writer in writers))
-        yield writers
+        release.wait("all writers write", lambda: all(client.successes for client in clients))
+        yield clients
     finally:
-        stop.set()
-        for thread in threads:
-            thread.join(30)
+        for client in clients:
+            client.end()
+        for client in clients:
+            client.check()
     with psycopg.connect(release.dsn, connect_timeout=30) as connection:
-        rows = connection.execute("SELECT writer, value FROM kept").fetchall()
-    for writer in writers:
-        found = {value for number, value in rows if number == writer.number}
-        assert not writer.wrong, writer.wrong[:3]
-        assert found - writer.unknown == set(writer.acknowledged), "a commit was lost or made up"
+        for writer in writers:
+            writer.judge(connection)

@@ -26,10 +26,10 @@ from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation
 from tests.e2e.clusters import STEADY, ClusterProcesses
-from tests.e2e.harnesses import full_disk as full_disk_harness
-from tests.e2e.harnesses.full_disk import NoDiskError, fill
 from tests.e2e.machines import figures, one_on_each, processes, runs
 from tests.e2e.servers import ServerProcess, free_port
+from tests.e2e.soaks import full_disk as full_disk_harness
+from tests.e2e.soaks.full_disk import NoDiskError, fill
 from tests.e2e.waiting import until
 from tests.stores import LoneStore, open_store
 

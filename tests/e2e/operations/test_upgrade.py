@@ -16,8 +16,8 @@ import pytest
 from shardforge.errors import NetworkError
 from shardforge.storage.layout import DataDirectory
 from shardforge.versions import NEWEST
+from tests.e2e.client import insist
 from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.load import insist
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
 from tests.golden.releases import PREVIOUS_RELEASE, source_of

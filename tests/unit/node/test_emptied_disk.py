@@ -10,7 +10,7 @@ import pytest
 from shardforge.node import space
 from shardforge.shard.leader import garbage
 from shardforge.shard.replica.compaction import WORTHWHILE_IDLE_BYTES
-from tests.e2e.harnesses.resources import disk_of
+from tests.e2e.soaks.resources import disk_of
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.three_nodes import until
 

@@ -1,6 +1,6 @@
-"""The clients of the standby's soak: tellers and a builder at the first cluster, and auditors at the standby.
+"""The clients of the standby's soak: tellers and a builder at the primary, and auditors at the standby.
 
-Each transaction leaves what an auditor needs to judge it, so the auditors need no connection to the first cluster.
+Each transaction leaves what an auditor needs to judge it, so the auditors need no connection to the primary.
 """
 
 from __future__ import annotations
@@ -8,11 +8,10 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any
 
 import psycopg
 
-from tests.e2e.client import Client, Connection
+from tests.e2e.client import Connection, row
 
 ACCOUNTS = 100
 COPIED_ROWS = 1000
@@ -61,12 +60,6 @@ def now() -> float:
     return datetime.now(UTC).timestamp()
 
 
-def row(connection: Connection, query: str, *values: object) -> tuple[Any, ...]:
-    """The only row of a query."""
-    (found,) = connection.execute(query, values or None).fetchall()
-    return found
-
-
 def describe(connection: Connection) -> str:
     """Describe all that the builder has made: relations, rights, roles, and a digest of each table's rows."""
     relations = connection.execute(_RELATIONS).fetchall()
@@ -90,11 +83,11 @@ def transfer(connection: Connection, choice: random.Random) -> int:
         return int(row(connection, entry, source, target, amount, now())[0])
 
 
-@dataclass
-class Committer(Client):
-    """A client of the first cluster."""
+@dataclass(repr=False)
+class Committer:
+    """A client of the primary."""
 
-    random: random.Random = field(default_factory=random.Random)
+    random: random.Random
     acknowledged: dict[int, float] = field(default_factory=dict)
     """When each commit was acknowledged, by its number. Times are those of `now`."""
 
@@ -106,17 +99,16 @@ class Committer(Client):
 class Teller(Committer):
     """Makes transfers."""
 
-    def step(self, connection: Connection) -> None:
+    def __call__(self, connection: Connection) -> None:
         """One transfer."""
         number = transfer(connection, self.random)
         self.acknowledged[number] = now()
-        self.stop.wait(self.random.uniform(0, 2 * TRANSFER_SECONDS))
 
 
 class Builder(Committer):
-    """Changes the schema. The same transaction stores how the first cluster describes the result."""
+    """Changes the schema. The same transaction stores how the primary describes the result."""
 
-    def step(self, connection: Connection) -> None:
+    def __call__(self, connection: Connection) -> None:
         """The next one of `STEPS`. The database knows which that is, also after a commit without an answer."""
         with connection.transaction():
             (done,) = row(connection, "SELECT steps FROM progress FOR UPDATE")
@@ -130,7 +122,6 @@ class Builder(Committer):
                 connection.execute(statement)
             connection.execute("UPDATE progress SET steps = %s, description = %s", (done + 1, describe(connection)))
         self.acknowledged[done + 1] = now()
-        self.stop.wait(self.random.uniform(0, 2 * BUILD_SECONDS))
 
 
 @dataclass
@@ -143,30 +134,28 @@ class Audit:
     """When the newest transfer was made."""
 
 
-@dataclass
-class Auditor(Client):
+@dataclass(repr=False)
+class Auditor:
     """Reads at one node of the standby."""
 
-    audits: list[Audit] = field(default_factory=list)
+    audits: list[Audit]
     """All auditors share this list, so time may not go back from one node to another either."""
     schemas: set[int] = field(default_factory=set)
     """The builder's steps whose results it has compared."""
 
-    def step(self, connection: Connection) -> None:
+    def __call__(self, connection: Connection) -> None:
         """Check the money, and the schema if that is new."""
         self._check_money(connection)
         self._check_schema(connection)
-        self.stop.wait(AUDIT_SECONDS)
 
     def _check_money(self, connection: Connection) -> None:
         seen_before, begun = max((audit.transfers for audit in self.audits), default=0), now()
         money, accounts, moves, transfers, newest = row(connection, _TOTALS)
-        if (money, accounts, moves) != (0, ACCOUNTS, 2 * transfers):
-            self.wrong.append(f"{accounts} accounts hold {money} after {moves} moves of {transfers} transfers")
-        if transfers < seen_before:
-            self.wrong.append(f"a read saw {transfers} transfers, after another one had seen {seen_before}")
-        if transfers > seen_before and (accounts := connection.execute(_WRONG_BALANCES).fetchall()):
-            self.wrong.append(f"the balances of {accounts} differ from their transfers")
+        totals = f"{accounts} accounts hold {money} after {moves} moves of {transfers} transfers"
+        assert (money, accounts, moves) == (0, ACCOUNTS, 2 * transfers), totals
+        assert transfers >= seen_before, f"a read saw {transfers} transfers, after another one had seen {seen_before}"
+        if transfers > seen_before:
+            assert not (wrong := connection.execute(_WRONG_BALANCES).fetchall()), f"{wrong} differ from their transfers"
         self.audits.append(Audit(begun, transfers, newest or 0.0))
 
     def _check_schema(self, connection: Connection) -> None:
@@ -180,12 +169,9 @@ class Auditor(Client):
         # As in PostgreSQL, no snapshot holds against DDL. So the description counts only if no step came meanwhile.
         if row(connection, "SELECT steps FROM progress") == (steps,):
             self.schemas.add(steps)
-            if found != expected:
-                self.wrong.append(f"after {steps} steps the schema is {found}, and not {expected}")
+            assert found == expected, f"after {steps} steps the schema is {found}, and not {expected}"
 
     def check_at_rest(self, connection: Connection) -> None:
         """Check everything once more, in a cluster that nobody changes."""
-        self.schemas.clear()
-        self.step(connection)
+        self(connection)
         assert not connection.execute(_WRONG_BALANCES).fetchall()
-        assert not self.wrong, self.wrong[:3]

@@ -2,17 +2,13 @@
 
 Each time writers must get 53100, and reads and deletes must be answered all along. When data is dropped and the other
 program's files are gone, writes must go on. Nothing that was acknowledged may be missing after a kill.
-
-    python -m tests.e2e.harnesses.full_disk [--only WORD]          it has to be allowed to mount a tmpfs
+It has to be allowed to mount a tmpfs.
 """
 
 from __future__ import annotations
 
-import argparse
 import random
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -25,8 +21,10 @@ from typing import NamedTuple
 
 import psycopg
 
-from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.client import Connection
 from tests.e2e.servers import ServerProcess
+from tests.e2e.soaks.faults import WordError
+from tests.e2e.soaks.runner import Workload
 
 MB = 1 << 20
 DISK_MB = 160
@@ -37,8 +35,6 @@ FILL_SECONDS_MAX = 180.0
 RESUME_SECONDS_MAX = 60.0
 OF_A_HANDOVER = {None, "57P01", "57P03", "40001", "40003"}
 """What clients of a cluster may be told while another node takes over."""
-
-Connection = psycopg.Connection[tuple[object, ...]]
 
 
 class NoDiskError(Exception):
@@ -67,7 +63,7 @@ def fill(disk: Path, step: int = MB, pause: float = 0.0) -> None:
                     time.sleep(pause)
 
 
-class Run:
+class Filling:
     """One disk, the nodes on it, and what their clients have seen."""
 
     def __init__(self, disk: Path, nodes: list[ServerProcess]) -> None:
@@ -119,7 +115,7 @@ class Run:
                 self.mistakes.append(f"a read or delete failed with {error.sqlstate}: {error}")
         self.longest = max(self.longest, time.monotonic() - began)
 
-    def until_refused(self, write: Callable[[Run, Connection], None], clients: int = 1, pause: float = 0.0) -> None:
+    def until_refused(self, write: Write, clients: int = 1, pause: float = 0.0) -> None:
         """Have each client write, on ever new connections, until it gets 53100."""
         end = time.monotonic() + FILL_SECONDS_MAX
 
@@ -141,17 +137,19 @@ class Run:
             list(pool.map(client, range(clients)))
 
 
+Write = Callable[[Filling, Connection], None]
+
 # ---- what writers do -----------------------------------------------------------------------------
 
 
-def insert(size: int, rows: int, run: Run, connection: Connection) -> None:
+def insert(size: int, rows: int, run: Filling, connection: Connection) -> None:
     numbers = [next(run.numbers) for _ in range(rows)]
     with connection.transaction(), connection.cursor() as cursor:
         cursor.executemany("INSERT INTO filled VALUES (%s, %b)", [(n, run.random.randbytes(size)) for n in numbers])
     run.acknowledged.update(numbers)
 
 
-def copy(table: str, rows: int, run: Run, connection: Connection) -> None:
+def copy(table: str, rows: int, run: Filling, connection: Connection) -> None:
     numbers = [next(run.numbers) for _ in range(rows)]
     with connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as stream:
         for number in numbers:
@@ -160,21 +158,21 @@ def copy(table: str, rows: int, run: Run, connection: Connection) -> None:
         run.acknowledged.update(numbers)
 
 
-def load_new_table(run: Run, connection: Connection) -> None:
+def load_new_table(run: Filling, connection: Connection) -> None:
     table = f"more.t{next(run.numbers)}"
     connection.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, body text)".encode())
     copy(table, 10_000, run, connection)
 
 
-def update(run: Run, connection: Connection) -> None:
+def update(run: Filling, connection: Connection) -> None:
     connection.execute("UPDATE filled SET body = %b WHERE id = 0", (run.random.randbytes(MB),))
 
 
-def build_index(run: Run, connection: Connection) -> None:
+def build_index(run: Filling, connection: Connection) -> None:
     connection.execute("CREATE INDEX ON more.indexed (body)")
 
 
-def copy_table(run: Run, connection: Connection) -> None:
+def copy_table(run: Filling, connection: Connection) -> None:
     connection.execute(f"CREATE TABLE more.t{next(run.numbers)} AS SELECT * FROM more.indexed".encode())
 
 
@@ -183,12 +181,12 @@ SMALL, LARGE = partial(insert, 100, 1), partial(insert, MB, 1)
 # ---- the ways to fill a disk ---------------------------------------------------------------------
 
 
-def writing(write: Callable[[Run, Connection], None], clients: int = 1, pause: float = 0.0) -> Callable[[Run], None]:
+def writing(write: Write, clients: int = 1, pause: float = 0.0) -> Callable[[Filling], None]:
     return lambda run: run.until_refused(write, clients, pause)
 
 
-def from_a_table(write: Callable[[Run, Connection], None]) -> Callable[[Run], None]:
-    def way(run: Run) -> None:
+def from_a_table(write: Write) -> Callable[[Filling], None]:
+    def way(run: Filling) -> None:
         with run.connect() as connection:
             connection.execute("CREATE TABLE more.indexed (id int PRIMARY KEY, body text)")
             copy("more.indexed", 5000, run, connection)
@@ -197,16 +195,14 @@ def from_a_table(write: Callable[[Run, Connection], None]) -> Callable[[Run], No
     return way
 
 
-def under_an_old_snapshot(run: Run) -> None:
+def under_an_old_snapshot(run: Filling) -> None:
     with run.connect() as reader:
         reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM filled")
         run.until_refused(update)
 
 
-def other_program(
-    write: Callable[[Run, Connection], None], step: int = MB, pause: float = 0.0
-) -> Callable[[Run], None]:
-    def way(run: Run) -> None:
+def other_program(write: Write, step: int = MB, pause: float = 0.0) -> Callable[[Filling], None]:
+    def way(run: Filling) -> None:
         filler = threading.Timer(0.5, fill, (run.disk, step, pause))
         filler.start()
         run.until_refused(write, clients=2, pause=0.01)
@@ -215,12 +211,12 @@ def other_program(
     return way
 
 
-def greedy_program(run: Run) -> None:
+def greedy_program(run: Filling) -> None:
     run.beside(partial(fill, run.disk), 0.02)
     run.until_refused(SMALL)
 
 
-def amid_a_flush(run: Run) -> None:
+def amid_a_flush(run: Filling) -> None:
     """The last byte goes when RocksDB has begun a file, and so does all that the node gives back for it."""
     folder = run.nodes[0].data / "shards" / "shard_001" / "data"
     known = set(folder.glob("*.sst"))
@@ -235,15 +231,15 @@ def amid_a_flush(run: Run) -> None:
     run.until_refused(partial(insert, 100_000, 1))
 
 
-def no_more_files(run: Run) -> None:
+def no_more_files(run: Filling) -> None:
     with suppress(OSError):
         for number in count():
             (run.disk / f"filler.{number}").touch()
     run.until_refused(SMALL)
 
 
-def restarted(way: Callable[[Run], None]) -> Callable[[Run], None]:
-    def again(run: Run) -> None:
+def restarted(way: Callable[[Filling], None]) -> Callable[[Filling], None]:
+    def again(run: Filling) -> None:
         way(run)
         run.rest()
         run.nodes[0].kill()
@@ -258,14 +254,14 @@ class Way(NamedTuple):
     """How a disk fills up."""
 
     name: str
-    fill: Callable[[Run], None]
+    fill: Callable[[Filling], None]
     nodes: int = 1
     settings: dict[str, str] | None = None
 
 
 WAYS = [
     Way("values of 1 MB", writing(LARGE)),
-    Way("values of 1 MB, slowly", writing(LARGE, pause=0.2)),
+    Way("values of 1 MB slowly", writing(LARGE, pause=0.2)),
     Way("values of 1 MB from 16 clients", writing(LARGE, clients=16)),
     Way("values of 20 MB", writing(partial(insert, 20 * MB, 1))),
     Way("one value larger than the disk", writing(partial(insert, (DISK_MB + 10) * MB, 1))),
@@ -282,34 +278,39 @@ WAYS = [
         1,
         {"SHARDFORGE_SHARDING_MAX_SHARD_SIZE": "16MB"},
     ),
-    Way("another program, at once", other_program(LARGE)),
-    Way("another program, slowly", other_program(SMALL, pause=0.05)),
+    Way("another program at once", other_program(LARGE)),
+    Way("another program slowly", other_program(SMALL, pause=0.05)),
     Way("another program that takes all that is freed", greedy_program),
-    Way("another program, amid a flush", amid_a_flush),
-    Way("another program, with empty files", no_more_files),
+    Way("another program amid a flush", amid_a_flush),
+    Way("another program with empty files", no_more_files),
     Way("a start on a full disk", restarted(other_program(partial(insert, 100_000, 1)))),
     Way("three nodes on one disk", writing(LARGE, clients=2), 3),
 ]
 
 
-def play(folder: Path, way: Way) -> tuple[list[str], str]:
-    """Fill a disk in one way; what went wrong, and a line of figures."""
-    with small_disk(folder / "disk", DISK_MB * way.nodes) as disk:
-        cluster = ClusterProcesses(disk, settings=way.settings)
+class FullDisk(Workload):
+    """The soak's one step is the name of a way."""
+
+    def prepare(self) -> None:
+        ways = {(way.name,): way for way in WAYS}
+        if self.run.soak.steps not in ways:
+            raise WordError(f"the step must be one of these: {'; '.join(way.name for way in WAYS)}")
+        self._way = ways[self.run.soak.steps]
+        self.cluster.settings |= self._way.settings or {}
+        disk = small_disk(self.cluster.folder / "disk", DISK_MB * self.run.soak.nodes)
+        self.cluster.folder = self.run.stack.enter_context(disk)
+
+    def begin(self) -> None:
+        filling = Filling(self.cluster.folder, self.cluster.running)
         try:
-            cluster.grow(way.nodes)
-            run = Run(disk, list(cluster.nodes.values()))
-            try:
-                figures = _fill_and_free(run, way)
-            finally:
-                run.rest()
-            _check_rows(run)
+            self.run.say(f"{self._way.name}: {_fill_and_free(filling, self._way)}")
         finally:
-            cluster.kill()
-    return run.mistakes, figures
+            filling.rest()
+        _check_rows(filling)
+        assert not filling.mistakes, set(filling.mistakes)
 
 
-def _fill_and_free(run: Run, way: Way) -> str:
+def _fill_and_free(run: Filling, way: Way) -> str:
     with run.connect() as connection:
         connection.execute("CREATE SCHEMA more")
         connection.execute("CREATE TABLE kept (id int PRIMARY KEY)")
@@ -344,7 +345,7 @@ def _fill_and_free(run: Run, way: Way) -> str:
     )
 
 
-def _write_again(run: Run) -> None:
+def _write_again(run: Filling) -> None:
     """So much fits only if the space of what was removed has come back."""
     end = time.monotonic() + RESUME_SECONDS_MAX
     while len(run.acknowledged) < 30:
@@ -360,7 +361,7 @@ def _write_again(run: Run) -> None:
             time.sleep(0.2)
 
 
-def _check_rows(run: Run) -> None:
+def _check_rows(run: Filling) -> None:
     node = run.nodes[0]
     node.kill()
     node.start()
@@ -372,21 +373,3 @@ def _check_rows(run: Run) -> None:
         run.mistakes.append(f"{run.deleted} rows were deleted, but {rows} are left, from {first} on")
     if not run.acknowledged <= there:
         run.mistakes.append("acknowledged rows are missing after a kill")
-
-
-def main() -> int:
-    """Play all ways; 1 if anything went wrong."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", default="", help="play the ways whose names have this word")
-    only, failed = parser.parse_args().only, False
-    for way in WAYS:
-        if only in way.name:
-            with tempfile.TemporaryDirectory() as folder:
-                mistakes, figures = play(Path(folder), way)
-            print(f"{way.name:46} {figures}", *dict.fromkeys(mistakes), sep="\n    ", flush=True)
-            failed = failed or bool(mistakes)
-    return int(failed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

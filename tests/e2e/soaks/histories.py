@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import itertools
 import random
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any
 
@@ -14,10 +15,14 @@ import asyncpg
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.sim.clients import REFUSED, UNKNOWN, Answer
-from shardforge.sim.workloads.basic import WORKLOADS
+from shardforge.sim.workloads.basic import ALL_WORKLOADS
+from tests.e2e.client import longest_pause
 from tests.e2e.clusters import ClusterProcesses
+from tests.e2e.soaks.faults import Strike
+from tests.e2e.soaks.runner import Tasks, Workload
 
-NAMES = ("append", "bank", "counter", "families", "triggers", "ddl", "deadlocks")
+HISTORY_ROUNDS = 10
+"""Histories are judged after this many rounds and begin anew, since the checkers' work grows faster than they do."""
 THINK_SECONDS_MAX = 0.8
 PULSE_SECONDS = 0.05
 PULSE_ROWS = 12
@@ -46,9 +51,16 @@ class NodeClient:
         return next(_RANKS)
 
     async def execute(self, text: str, params: Sequence[Any] = ()) -> tuple[list[Any], str]:
+        return await self._send(text, lambda connection: connection.fetch(text, *params)), ""
+
+    async def copy_in(self, command: str, pieces: list[bytes]) -> None:
+        # The public methods of asyncpg write the command themselves.
+        await self._send(command, lambda connection: connection._copy_in(command, io.BytesIO(b"".join(pieces)), None))
+
+    async def _send(self, text: str, request: Callable[[asyncpg.Connection], Awaitable[Any]]) -> Any:
         try:
             self._connection = self._connection or await self._connect()
-            return await self._connection.fetch(text, *params), ""
+            return await request(self._connection)
         except BROKEN as error:
             raise NetworkError(repr(error), "08006") from error
         except asyncpg.PostgresError as error:
@@ -117,26 +129,49 @@ class Pulse:
         return []
 
 
-class Workloads:
-    """All workloads, in a schema of their own."""
+class Histories(Workload):
+    """The summary shows what the clients of the other nodes felt when one node was disturbed: pauses and errors."""
 
-    def __init__(self, cluster: ClusterProcesses, schema: str, choice: random.Random) -> None:
-        self._schema = schema
-        self._workloads = {"pulse": Pulse(), **{name: WORKLOADS[name]() for name in NAMES}}
-        self._clients = {
-            name: [NodeClient(cluster, number, schema, choice.random()) for number in range(len(cluster.nodes))]
-            for name in self._workloads
-        }
-        self._tasks: list[asyncio.Task[None]] = []
-        self._over = False
+    def begin(self) -> None:
+        self._tasks, self._rounds = Tasks(self.run), 0
+        self._done: Counter[str] = Counter()
+        self._errors: dict[str, Counter[str]] = defaultdict(Counter)
+        self._begin_anew()
 
-    async def begin(self) -> None:
-        await self._insist("pulse", lambda session: session.execute(f"CREATE SCHEMA IF NOT EXISTS {self._schema}"))
+    def before(self, strike: Strike) -> None:
+        if self._rounds and self._rounds % HISTORY_ROUNDS == 0:
+            self._judge()
+            self._begin_anew()
+        self._rounds += 1
+
+    def after(self, strike: Strike) -> None:
+        self._all_write()
+        for client in self._clients["pulse"]:
+            if len(strike.disturbed) <= 1 and client.node not in strike.disturbed:
+                pause = longest_pause(client.successes, strike.began)
+                self.run.times[f"pauses at other nodes, {strike.kind}"].append(pause)
+        self.cluster.settle()
+        self.cluster.verify()
+        self._take_errors(strike.disturbed)
+
+    def end(self) -> None:
+        self._judge()
+        self.run.say(f"the histories of these operations are right: {dict(self._done)}")
+        for where, errors in sorted(self._errors.items()):
+            self.run.say(f"errors at {where}: {dict(sorted(errors.items()))}")
+
+    def _begin_anew(self) -> None:
+        """Start all workloads, in a schema of their own."""
+        schema, numbers, self._over = f"from_round_{self._rounds + 1}", range(len(self.cluster.nodes)), False
+        self._workloads = {"pulse": Pulse(), **{name: ALL_WORKLOADS[name]() for name in self.run.soak.histories}}
+        self._clients: dict[str, list[NodeClient]] = {}
+        self.run.execute(f"CREATE SCHEMA IF NOT EXISTS {schema}")
         for name, workload in self._workloads.items():
-            await self._insist(name, workload.prepare)
-        for name, clients in self._clients.items():
-            self._tasks += [asyncio.create_task(self._use(name, client)) for client in clients]
-        await self.all_write()
+            self._clients[name] = [NodeClient(self.cluster, number, schema, self.random.random()) for number in numbers]
+            self._tasks.start(self._insist(name, workload.prepare)).result()
+            for client in self._clients[name]:
+                self._tasks.start(self._use(name, client))
+        self._all_write()
 
     async def _use(self, name: str, client: NodeClient) -> None:
         try:
@@ -155,38 +190,31 @@ class Workloads:
         client.close()
         return answer.value
 
-    async def all_write(self) -> None:
+    def _all_write(self) -> None:
         """Return when every node has written to all shards again."""
-        end = time.monotonic() + PATIENCE_SECONDS
-        for client, before in [(client, len(client.successes)) for client in self._clients["pulse"]]:
-            while len(client.successes) <= before + PULSE_ROWS:
-                assert time.monotonic() < end, f"node {client.node} does not write: {client.errors}"
-                await asyncio.sleep(PULSE_SECONDS)
+        counts = [(client.successes, len(client.successes) + PULSE_ROWS) for client in self._clients["pulse"]]
+        self.run.until(
+            "writes at all nodes", lambda: all(len(done) > n for done, n in counts), seconds=PATIENCE_SECONDS
+        )
 
-    def pauses(self, since: float, disturbed: Collection[int]) -> list[float]:
-        """The longest time between two writes of each node that was not disturbed."""
-        return [
-            max(later - earlier for earlier, later in itertools.pairwise(client.successes) if later > since)
-            for client in self._clients["pulse"]
-            if client.node not in disturbed
-        ]
-
-    def take_errors(self) -> Counter[tuple[int, str, str]]:
-        """The errors since the last call, by node, workload and SQLSTATE. Raises AssertionError for unexpected ones."""
-        errors: Counter[tuple[int, str, str]] = Counter()
+    def _take_errors(self, disturbed: Collection[int]) -> None:
+        """Count the errors since the last call. None of them may be unexpected."""
         for name, clients in self._clients.items():
             for client in clients:
                 assert not client.unexpected, client.unexpected[:3]
-                errors.update({(node, name, state): times for (node, state), times in client.errors.items()})
-                client.errors.clear()
-        return errors
+                while client.errors:
+                    (node, state), times = client.errors.popitem()
+                    where = "the disturbed node" if node in disturbed else f"other nodes, {name}"
+                    self._errors["all nodes, while several were disturbed" if len(disturbed) > 1 else where][state] += (
+                        times
+                    )
 
-    async def judge(self) -> dict[str, int]:
-        """Stop the clients and check their histories. Return how many operations of each workload have succeeded."""
+    def _judge(self) -> None:
+        """Stop the clients, and check their histories."""
         self._over = True
-        await asyncio.gather(*self._tasks)
+        self._tasks.finish()
         for name, workload in self._workloads.items():
-            wrong = await self._insist(name, workload.judge)
+            wrong = self._tasks.start(self._insist(name, workload.judge)).result()
             assert not wrong, (name, wrong[:3])
-        self.take_errors()
-        return {name: sum(len(client.successes) for client in clients) for name, clients in self._clients.items()}
+            self._done[name] += sum(len(client.successes) for client in self._clients[name])
+        self._take_errors(())

@@ -19,8 +19,9 @@ import asyncpg
 
 from shardforge.ids import node_of_session
 from shardforge.sim.clients import REFUSED, UNKNOWN
-from tests.e2e.harnesses.workloads import BROKEN
 from tests.e2e.servers import ServerProcess
+from tests.e2e.soaks.histories import BROKEN
+from tests.e2e.soaks.runner import Tasks
 
 ROWS = 1200
 """A commit that changes all rows of a table is too large to list its keys."""
@@ -131,16 +132,16 @@ class Sessions:
             idle.append(connection)
         return self._idle[node].pop()
 
-    def close(self) -> None:
+    async def close(self) -> None:
         for idle in self._idle.values():
             while idle:
                 idle.pop().terminate()
 
 
 class FreshReads:
-    """Each node has a reader and a writer. A wrong answer ends the task group with an AssertionError."""
+    """Each node has a reader and a writer. A wrong answer ends its task with an AssertionError."""
 
-    def __init__(self, machines: Mapping[int, ServerProcess], tasks: asyncio.TaskGroup, choice: random.Random) -> None:
+    def __init__(self, machines: Mapping[int, ServerProcess], tasks: Tasks, choice: random.Random) -> None:
         """`machines` has the machine of each node."""
         self.sessions = Sessions(machines)
         self.done: Counter[str] = Counter()
@@ -150,7 +151,7 @@ class FreshReads:
         self._cells = {key: Cell() for key in CELLS}
         self._loaded = Cell()
         """Its even numbers stand for the empty table, and its odd ones are in the rows of the loads."""
-        self._running: list[asyncio.Task[None]] = []
+        self._is_over = False
 
     async def begin(self) -> None:
         async def create(connection: asyncpg.Connection) -> None:
@@ -160,15 +161,16 @@ class FreshReads:
         await self.sessions.insist(self._nodes[0], create)
         pause = PAUSE_SECONDS * len(self._nodes)  # the cluster's load does not grow with its size
         for node in self._nodes:
-            self._running.append(self._tasks.create_task(self._repeat(partial(self._read_much, node), 2 * pause)))
-            self._running.append(self._tasks.create_task(self._repeat(partial(self._write, node), pause / 2)))
+            self._tasks.start(self._repeat(partial(self._read_much, node), 2 * pause))
+            self._tasks.start(self._repeat(partial(self._write, node), pause / 2))
 
     def end(self) -> None:
-        for task in self._running:
-            task.cancel()
+        self._is_over = True
+        self._tasks.finish()
+        self._tasks.start(self.sessions.close()).result()
 
     async def _repeat(self, step: Callable[[], Coroutine[Any, Any, None]], pause: float) -> None:
-        while True:
+        while not self._is_over:
             await step()
             await asyncio.sleep(self._random.uniform(0, 2 * pause))
 
@@ -184,7 +186,7 @@ class FreshReads:
     def ask(self, node: int) -> None:
         """Send reads on the idle sessions of a node. One that is stopped finds them when it goes on."""
         for _ in range(SESSIONS_AT_ONCE):
-            self._tasks.create_task(self.sessions.attempt(node, self._any_read(node, self._random.choice(CELLS))))
+            self._tasks.start(self.sessions.attempt(node, self._any_read(node, self._random.choice(CELLS))))
 
     async def _read_much(self, node: int) -> None:
         for _ in range(BURST_READS):
@@ -226,7 +228,7 @@ class FreshReads:
         """Have a write read at once through other processes. The writer does not wait for one that is stopped."""
         others = [node for node in self._nodes if node != writer and self.sessions.busy[node] < SESSIONS_AT_ONCE]
         for node in self._random.sample(others, min(count, len(others))):
-            self._tasks.create_task(self._count_read(node, read(node)))
+            self._tasks.start(self._count_read(node, read(node)))
 
     async def _count_read(self, node: int, read: Work) -> None:
         if await self.sessions.attempt(node, read) == "ok":

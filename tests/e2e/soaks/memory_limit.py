@@ -2,30 +2,25 @@
 
 Each step checks its answers, and prints the peak of the anonymous memory of the node with its workers. The kernel
 enforces the limit if this process may make a control group below its own. It needs Linux.
-
-    python -m tests.e2e.harnesses.memory_limit [--megabytes 3000] [--steps index,clients]
 """
 
 from __future__ import annotations
 
-import argparse
 import hashlib
 import random
-import signal
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.harnesses.resources import MB, disk_of, limit_memory, memory_of
 from tests.e2e.servers import ServerProcess
-from tests.property.test_bounded_memory import ORDERED, UNORDERED, random_query
+from tests.e2e.soaks.faults import WordError
+from tests.e2e.soaks.resources import MB, disk_of, limit_memory, peak_memory
+from tests.e2e.soaks.runner import Workload
 
 LIMIT = 1024 * MB
 ROW_BYTES = 2000
@@ -34,7 +29,6 @@ CLIENTS = 20
 SLICE_ROWS = 30_000
 """Of each client. Together they have more than the limit."""
 RANDOM_CLIENTS = 8
-SAMPLE_SECONDS = 0.05
 STEP_SECONDS_MAX = 3600
 DISK_SECONDS_MAX = 600
 EMPTY_BYTES_MAX = 200 * MB
@@ -77,7 +71,7 @@ def _index(node: ServerProcess, rows: int) -> None:
 
 def _backup(node: ServerProcess, rows: int) -> None:
     with tempfile.TemporaryDirectory(dir=node.folder) as folder:
-        command = [sys.executable, "-m", "shardforge", "backup", "create", folder, "--host", node.advertised]
+        command = node.command_line("backup", "create", folder)[len(node.prefix) :]  # outside the limit
         subprocess.run(command, stdout=subprocess.DEVNULL, timeout=STEP_SECONDS_MAX, check=True)
         assert disk_of(Path(folder)) >= rows * ROW_BYTES // 2, "the backup is too small to have all rows"
 
@@ -107,6 +101,8 @@ def _client(node: ServerProcess, numbers: range) -> None:
 
 def _random(node: ServerProcess, rows: int) -> None:
     """Each query runs alone, and then for several clients, who leave each other less memory."""
+    from tests.property.test_bounded_memory import ORDERED, UNORDERED, random_query  # it loads a whole node
+
     for name in ORDERED | UNORDERED:
         query, types = random_query(random.Random(f"{rows} {name}"), name)
         _change(node, "; ".join(types))
@@ -138,51 +134,23 @@ def _disk(node: ServerProcess, rows: int) -> None:
         time.sleep(1)
 
 
-STEPS: dict[str, Callable[[ServerProcess, int], None]] = {
-    "copy": _copy,
-    "index": _index,
-    "backup": _backup,
-    "clients": _clients,
-    "random": _random,
-    "update": _update,
-    "delete": _delete,
-    "disk": _disk,
-}
+STEPS = {step.__name__[1:]: step for step in (_copy, _index, _backup, _clients, _random, _update, _delete, _disk)}
 
 
-def measured(name: str, node: ServerProcess, rows: int, pool: ThreadPoolExecutor) -> int:
-    """Run a step, print its line, and return its peak. Raises what the step raises."""
-    assert node.process is not None, "started"
-    begun, peak = time.monotonic(), memory_of(node.process.pid)
-    step = pool.submit(STEPS[name], node, rows)
-    while wait([step], SAMPLE_SECONDS).not_done and time.monotonic() - begun < STEP_SECONDS_MAX:
-        peak = max(peak, memory_of(node.process.pid))
-    seconds, disk = time.monotonic() - begun, disk_of(node.data)
-    print(f"{name:8} {seconds:7.1f} s   peak {peak // MB:5} MB   disk {disk // MB:6} MB", flush=True)
-    if (code := node.process.poll()) is not None:
-        print(f"The node has ended with {code}.", (node.folder / "stderr").read_text()[-4000:], flush=True)
-    step.result(timeout=0)
-    return peak
+class MemoryLimit(Workload):
+    """A table of `size` megabytes. The step `copy` always runs."""
 
+    def prepare(self) -> None:
+        self._chosen = chosen = {"copy", *(self.run.soak.steps or STEPS)}
+        if chosen - STEPS.keys() or ("disk" in chosen and "delete" not in chosen) or self.run.soak.nodes > 1:
+            raise WordError(f"it takes one node, the steps are {', '.join(STEPS)}, and disk needs delete")
+        group = self.run.stack.enter_context(ExitStack())  # it must outlive the node
+        self.cluster.before_start.append(lambda _, node: limit_memory(node, LIMIT, group))
 
-def main() -> int:
-    """Run the steps; 1 if the node has passed the limit."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--megabytes", type=int, default=3000, help="the size of the table")
-    parser.add_argument("--steps", default=",".join(STEPS), help="some of %(default)s; copy always runs")
-    options = parser.parse_args()
-    chosen = {"copy", *options.steps.split(",")}
-    if chosen - STEPS.keys() or ("disk" in chosen and "delete" not in chosen):
-        parser.error(f"the steps are {', '.join(STEPS)}, and disk needs delete")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the node and its group go then too
-    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(1) as pool, ExitStack() as stack:
-        node = ServerProcess(Path(folder), settings={"SHARDFORGE_STORAGE_GC_RETENTION_SEC": "5"})
-        limit_memory(node, LIMIT, stack)
-        stack.callback(node.kill)
-        node.start()
-        peak = max(measured(name, node, options.megabytes * MB // ROW_BYTES, pool) for name in STEPS if name in chosen)
-    return int(peak >= LIMIT)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    def begin(self) -> None:
+        [node], rows = self.cluster.running, self.run.soak.size * MB // ROW_BYTES
+        for name, step in STEPS.items():
+            if name in self._chosen:
+                peak = peak_memory(self.cluster, partial(step, node, rows), STEP_SECONDS_MAX)
+                self.run.say(f"{name:8} peak {peak // MB:5} MB   disk {disk_of(node.data) // MB:6} MB")
+                assert peak < LIMIT, "the node has passed its memory"

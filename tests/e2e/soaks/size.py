@@ -1,42 +1,40 @@
 """Every long job over a table that is far larger than the node's memory, beside a client that works by key.
 
-    python -m tests.e2e.harnesses.size FOLDER [--gigabytes 30] [--steps load,index] [--beside OTHER_FOLDER]
-
 A node with 4 GB of memory loads the table, indexes it, gives it a column and a foreign key, is killed, backed up,
 changed, and backed up again. An empty node restores the backups, and its rows are compared. Then two nodes join one
 that has a third of the data. Each copy is deleted as soon as no later step needs it.
 
-FOLDER keeps the data and the figures, so the steps can be run singly. Without --steps, those run that have no figure.
-A figure is the processor time of nodes, workers and commands, until they have come to rest. The exit status is 1 if the
+The folder keeps data and figures, so the steps can be run singly. Without `steps`, those run that have no figure.
+A figure is the processor time of nodes, workers and commands, until they have come to rest. The soak fails if the
 client has waited for too much of a node's work, if a node has passed its memory, or if a gigabyte has cost much more
-than in the smaller run of OTHER_FOLDER.
+than in the next smaller run of the folder.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
 import resource
 import shutil
-import signal
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psycopg
 
 from bench.servers import children_of, cpu_ticks
-from tests.e2e.clusters import ClusterProcesses
-from tests.e2e.harnesses.resources import MB, disk_of, limit_memory, memory_of
 from tests.e2e.servers import ServerProcess
+from tests.e2e.soaks.faults import WordError
+from tests.e2e.soaks.resources import MB, disk_of, limit_memory, peak_memory, pids_of
+from tests.e2e.soaks.runner import Workload
 
 MEMORY = 4096 * MB
 ROW_BYTES = 1000
@@ -48,9 +46,12 @@ GROWTH_MAX = 1.5
 NOISE_SECONDS = 2.0
 """A step may take this much more than its size explains."""
 PAUSE_SECONDS = 0.1
-SAMPLE_SECONDS = 0.5
 REST_SECONDS, REST_SHARE, REST_SECONDS_MAX = 2.0, 0.1, 600
 """The nodes rest when they and the client's statements have taken no more than this share of a core for a while."""
+STEPS = (
+    *("load", "index", "column", "foreign_key", "kill", "backup", "change", "backup_again", "scan"),
+    *("restore", "compare", "load_third", "join", "verify"),
+)
 EMPTY_STARTS = ("load", "restore", "load_third")
 """These steps begin with an empty data directory."""
 BESIDE = "beside"
@@ -86,24 +87,39 @@ def loop_seconds(pid: int) -> float:
     return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
-class Soak:
-    """The steps. Each works on the node `self.node`, which `run` has started on the step's data."""
+class LongJobs(Workload):
+    """A table of `size` megabytes. The soak starts no node, because the steps need different data directories."""
 
-    def __init__(self, folder: Path, gigabytes: float, stack: ExitStack) -> None:
-        self._folder, self._notes_file = folder, folder / "notes.json"
-        self.notes = read_notes(folder) if self._notes_file.exists() else Notes(gigabytes)
-        self.rows = int(self.notes.gigabytes * 1e9) // ROW_BYTES
-        self.node = ServerProcess(folder)
-        limit_memory(self.node, MEMORY, stack)
-        self._cluster = ClusterProcesses(
-            folder / "joining", settings={"SHARDFORGE_CLUSTER_MEMORY": f"{MEMORY // MB}MB"}
-        )
-        self._cluster.nodes[0] = self.node
-        stack.callback(self._cluster.kill)
+    def prepare(self) -> None:
+        soak = self.run.soak
+        if soak.nodes or not set(soak.steps) <= set(STEPS):
+            raise WordError(f"it starts its own nodes, and the steps are {', '.join(STEPS)}")
+        self._folder = self.cluster.folder / str(soak.size)
+        self._notes_file = self._folder / "notes.json"
+        self.notes = read_notes(self._notes_file) if self._notes_file.exists() else Notes(soak.size / 1000)
+        self.rows = soak.size * 1_000_000 // ROW_BYTES
+        self.node = self.cluster.nodes[0] = ServerProcess(self._folder, settings=soak.variables)
+        limit_memory(self.node, MEMORY, self.run.stack)
+        self.cluster.folder = self._folder / "joining"
+        self.cluster.settings["SHARDFORGE_CLUSTER_MEMORY"] = f"{MEMORY // MB}MB"
         self._client_database: str | None = None
         self._event_rows = 0
         """The rows of `events` that the client can use in this step."""
         self._command_seconds = self._longest_wait = 0.0
+
+    def begin(self) -> None:
+        chosen = self.run.soak.steps or set(STEPS) - self.notes.figures.keys()
+        for name in sorted(chosen, key=STEPS.index):
+            self._measure(name)
+        self.cluster.kill()
+        if "verify" in chosen:
+            for folder in (self.node.data, self.cluster.folder):
+                shutil.rmtree(folder)
+
+    def end(self) -> None:
+        others = sorted(map(read_notes, self._folder.parent.glob("*/notes.json")), key=lambda one: -one.gigabytes)
+        smaller = next((one for one in others if one.gigabytes < self.notes.gigabytes), None)
+        assert not (missed := list(misses(self.notes, smaller))), missed
 
     # ---- steps -----------------------------------------------------------------------------------
 
@@ -169,15 +185,15 @@ class Soak:
         self.load(self.rows // 3)
 
     def join(self) -> None:
-        self._cluster.add()
-        self._cluster.add()
-        while any(len(shard["voters"]) < 3 for shard in self._cluster.status()["shards"]):
+        self.cluster.add()
+        self.cluster.add()
+        while any(len(shard["voters"]) < 3 for shard in self.cluster.status()["shards"]):
             time.sleep(REST_SECONDS)
 
     def verify(self) -> None:
-        while len(self._cluster.nodes) < 3:
-            self._cluster.add()
-        self._cluster.settle()
+        while len(self.cluster.nodes) < 3:
+            self.cluster.add()
+        self.cluster.settle()
         self._command("cluster", "verify")
 
     # ---- what they share -------------------------------------------------------------------------
@@ -193,18 +209,15 @@ class Soak:
         subprocess.run(line, stdout=subprocess.DEVNULL, timeout=STEP_SECONDS_MAX, check=True)
         self._command_seconds += sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
 
-    def _pids(self) -> list[int]:
-        return [process.pid for node in list(self._cluster.nodes.values()) if (process := node.process)]
-
     def _nodes_seconds(self) -> float:
-        return sum(map(processor_seconds, self._pids()))
+        return sum(map(processor_seconds, pids_of(self.cluster)))
 
     def _connect_client(self) -> psycopg.Connection[Any]:
         return psycopg.connect(self.node.dsn, dbname=self._client_database, autocommit=True)
 
     def _visit(self, over: threading.Event) -> None:
         """Read and update rows by key. A wait is measured in the processor time of the thread that runs SQL."""
-        draw, [pid, *_] = random.Random(self.notes.visits), self._pids()
+        draw, [pid, *_] = random.Random(self.notes.visits), pids_of(self.cluster)
         statements = ["SELECT * FROM accounts WHERE id = %s", "UPDATE accounts SET visits = visits + 1 WHERE id = %s"]
         others = ["SELECT * FROM events WHERE id = %s", "UPDATE events SET seen = seen + 1 WHERE id = %s"]
         with self._connect_client() as connection:
@@ -238,8 +251,8 @@ class Soak:
     def _prepare(self, name: str) -> None:
         """Start the node, on an empty directory if the step needs one."""
         if name in EMPTY_STARTS:
-            self._cluster.kill()
-            for folder in (self.node.data, *[self._folder / "backups", self._cluster.folder] * (name != "restore")):
+            self.cluster.kill()
+            for folder in (self.node.data, *[self._folder / "backups", self.cluster.folder] * (name != "restore")):
                 shutil.rmtree(folder, ignore_errors=True)
         if self.node.process is None:
             self.node.start()
@@ -258,19 +271,14 @@ class Soak:
         with ExitStack() as stack:
             if name != "kill":  # it has a client of its own
                 stack.enter_context(self._client())
-            STEPS[name](self)
+            getattr(self, name)()
         self._rest()
 
-    def run(self, name: str) -> None:
+    def _measure(self, name: str) -> None:
         """Run a step, print its figures, and keep them."""
         self._prepare(name)
-        begun, before, peak = time.monotonic(), self._nodes_seconds(), 0
-        pool = ThreadPoolExecutor(1)
-        step = pool.submit(self._work, name)
-        pool.shutdown(wait=False)
-        while wait([step], SAMPLE_SECONDS).not_done and time.monotonic() - begun < STEP_SECONDS_MAX:
-            peak = max(peak, *map(memory_of, self._pids()), 0)
-        step.result(timeout=0)
+        begun, before = time.monotonic(), self._nodes_seconds()
+        peak = peak_memory(self.cluster, partial(self._work, name), STEP_SECONDS_MAX)
         figures = self.notes.figures[name] = {
             "processor_seconds": round(self._nodes_seconds() - before + self._command_seconds, 1),
             "seconds": round(time.monotonic() - begun, 1),
@@ -281,23 +289,9 @@ class Soak:
         self._notes_file.write_text(json.dumps(asdict(self.notes), indent=2))
         print(f"{name:13}", *(f"{key} {value:<8,}" for key, value in figures.items()), flush=True)
 
-    def remove_data(self) -> None:
-        self._cluster.kill()
-        for folder in (self.node.data, self._cluster.folder):
-            shutil.rmtree(folder)
 
-
-STEPS: dict[str, Callable[[Soak], None]] = {
-    step.__name__: step
-    for step in (
-        *(Soak.load, Soak.index, Soak.column, Soak.foreign_key, Soak.kill, Soak.backup, Soak.change),
-        *(Soak.backup_again, Soak.scan, Soak.restore, Soak.compare, Soak.load_third, Soak.join, Soak.verify),
-    )
-}
-
-
-def read_notes(folder: Path) -> Notes:
-    return Notes(**json.loads((folder / "notes.json").read_text()))
+def read_notes(file: Path) -> Notes:
+    return Notes(**json.loads(file.read_text()))
 
 
 def misses(notes: Notes, smaller: Notes | None) -> Iterator[str]:
@@ -311,31 +305,3 @@ def misses(notes: Notes, smaller: Notes | None) -> Iterator[str]:
             expected = smaller.figures[name]["processor_seconds"] * notes.gigabytes / smaller.gigabytes
             if figures["processor_seconds"] > GROWTH_MAX * expected + NOISE_SECONDS:
                 yield f"{name}: {figures['processor_seconds']} s, where the smaller run suggests {expected:.1f}"
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("folder", type=Path)
-    parser.add_argument("--gigabytes", type=float, default=30, help="a folder keeps the size of its first run")
-    parser.add_argument("--steps", help=f"some of {','.join(STEPS)}")
-    parser.add_argument("--beside", type=Path, metavar="OTHER_FOLDER")
-    options = parser.parse_args()
-    chosen = options.steps.split(",") if options.steps else None
-    if chosen and not set(chosen) <= STEPS.keys():
-        parser.error(f"the steps are {', '.join(STEPS)}")
-    smaller = options.beside and read_notes(options.beside)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes and their group go then too
-    with ExitStack() as stack:
-        soak = Soak(options.folder.resolve(), options.gigabytes, stack)
-        for name in STEPS:
-            if name in chosen if chosen else name not in soak.notes.figures:
-                soak.run(name)
-                if name == "verify":
-                    soak.remove_data()
-    missed = list(misses(soak.notes, smaller))
-    print(*missed, sep="\n")
-    return int(bool(missed))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

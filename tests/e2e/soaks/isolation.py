@@ -1,6 +1,6 @@
 """PostgreSQL's isolation tests on one node, and with their sessions spread over two nodes: the outputs must be equal.
 
-    python -m tests.e2e.harnesses.isolation FOLDER [--only REGEX] [--shards 4] [--outputs FOLDER]
+    python -m tests.e2e.soaks.isolation FOLDER [--only REGEX] [--shards 4] [--outputs FOLDER]
 
 FOLDER is `src/test/isolation` of PostgreSQL 15's source, which is not part of this project. `isolationtester` comes
 with PostgreSQL's client programs. It knows one address, so a relay gives its connections to the nodes in turn.

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
 
 MB = 1 << 20
+SAMPLE_SECONDS = 0.05
 
 
 def _own_group() -> tuple[Path, str]:
@@ -48,6 +52,23 @@ def memory_of(pid: int) -> int:
         for thread in Path(f"/proc/{pid}/task").iterdir():
             size += sum(memory_of(int(child)) for child in (thread / "children").read_text().split())
     return size
+
+
+def peak_memory(cluster: ClusterProcesses, work: Callable[[], None], seconds_max: float) -> int:
+    """Do some work, and return the most memory that a node had meanwhile. Raises TimeoutError."""
+    pool, deadline, peak = ThreadPoolExecutor(1), time.monotonic() + seconds_max, 0
+    working = pool.submit(work)
+    pool.shutdown(wait=False)
+    while True:
+        peak = max([peak, *map(memory_of, pids_of(cluster))])
+        if wait([working], SAMPLE_SECONDS).done or time.monotonic() > deadline:
+            working.result(timeout=0)
+            return peak
+
+
+def pids_of(cluster: ClusterProcesses) -> list[int]:
+    """Those of the nodes, which another thread may start and kill."""
+    return [process.pid for node in list(cluster.nodes.values()) if (process := node.process)]
 
 
 def disk_of(folder: Path) -> int:
