@@ -1,8 +1,5 @@
 """A full backup, a restore and a new replica beside `pg_basebackup`, and what writers feel of a backup.
 
-    python -m bench.backups [--megabytes 1000] [--clients 4] [--seconds 15]
-    python -m bench.backups --every 10 [--rounds 18] [--clients 4]
-
 Both servers hold the same rows of 1.8 kB that compress little. Each job is first measured alone, in the processor time
 of all servers, workers and commands, until they have come to rest. Then both backups are made under TPC-B, unless
 --clients is 0. That backup of ShardForge is restored too, and pgbench's sums must agree there.
@@ -13,28 +10,36 @@ of the node and its workers for each transaction. Both are compared with those b
 
 from __future__ import annotations
 
-import argparse
 import base64
 import random
 import re
-import resource
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import psycopg
 from psycopg.sql import SQL
 
-from bench.load import consistent, loaded, pgbench, pgbench_command
+from bench.load import consistent, loaded, pgbench, pgbench_command, processed, seconds_of, timed
+from bench.options import parse
 from bench.report import Report
-from bench.servers import Running, beside_postgres, postgres_folder, start_shardforge
+from bench.servers import (
+    Nodes,
+    Running,
+    at_rest,
+    beside_postgres,
+    commands_seconds,
+    cpu_seconds,
+    postgres_folder,
+    start_shardforge,
+    started_nodes,
+)
 from shardforge.client import connect
 
 ROW_BYTES = 1800
@@ -45,7 +50,6 @@ REST_SHARE = 0.04
 WAITS_MAX = 600
 WARMING_SECONDS = 10
 PROGRESS = re.compile(r"progress: ([0-9.]+) s, ([0-9.]+) tps")
-PROCESSED = re.compile(r"actually processed: (\d+)")
 
 
 class Measured(NamedTuple):
@@ -64,7 +68,7 @@ def fill(server: Running, megabytes: int) -> float:
     rows = megabytes * 1_000_000 // ROW_BYTES
     chance = random.Random(7)
     begun = time.monotonic()
-    with psycopg.connect(server.dsn, autocommit=True) as connection, connection.cursor() as cursor:
+    with server.connect() as connection, connection.cursor() as cursor:
         cursor.execute("CREATE TABLE bulk (id bigint PRIMARY KEY, body text)")
         for start in range(0, rows, 50_000):
             with cursor.copy("COPY bulk FROM STDIN") as copy:
@@ -78,9 +82,7 @@ def fill(server: Running, megabytes: int) -> float:
 def under_load(server: Running, backup: Callable[[], object], clients: int, seconds: int) -> Measured:
     """Make a backup while pgbench writes, which it does for some seconds before."""
     with tempfile.TemporaryFile("w+") as told:
-        command = pgbench_command(
-            server, "-n", "-c", str(clients), "-j", "1", "-T", "36000", "-M", "prepared", "-P", "1"
-        )
+        command = pgbench_command(server, *timed(clients, 36_000), "-P", "1")
         load = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=told)
         try:
             begun = time.monotonic()
@@ -102,47 +104,28 @@ def under_load(server: Running, backup: Callable[[], object], clients: int, seco
 
 
 def _cpu_seconds(server: Running) -> float:
-    return server.cpu_seconds() + _commands_seconds()
-
-
-def _commands_seconds() -> float:
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return children.ru_utime + children.ru_stime
-
-
-def at_rest(servers: Sequence[Running]) -> float:
-    """The processor time that some servers have had when their background work is over."""
-    before = sum(server.cpu_seconds() for server in servers)
-    for _ in range(WAITS_MAX):
-        time.sleep(REST_SECONDS)
-        now = sum(server.cpu_seconds() for server in servers)
-        if now - before < REST_SECONDS * REST_SHARE * len(servers):
-            return before
-        before = now
-    sys.exit("the servers do not come to rest")
+    return server.cpu_seconds() + commands_seconds()
 
 
 def cost_of(command: Callable[[], object], server: Running) -> float:
     """The processor time of a command, and of the server that works for it."""
-    at_rest([server])
-    before, commands = server.cpu_seconds(), _commands_seconds()
+    at_rest([server], REST_SECONDS, REST_SHARE)
+    before, commands = server.cpu_seconds(), commands_seconds()
     command()
-    commands = _commands_seconds() - commands
-    return at_rest([server]) - before + commands
+    commands = commands_seconds() - commands
+    return at_rest([server], REST_SECONDS, REST_SHARE) - before + commands
 
 
-def cost_of_replica(first: Running, start_seconds: float) -> float:
+def cost_of_replica(cluster: Nodes, start_seconds: float) -> float:
     """Half the processor time in which two nodes get all shards, without what an empty node's start takes."""
-    at_rest([first])
-    nodes, before = [first], first.cpu_seconds()
-    with ExitStack() as stack, connect(f"127.0.0.1:{first.port}") as client:
-        for _ in range(2):
-            nodes.append(start_shardforge(joins=[f"127.0.0.1:{first.port}"]))
-            stack.callback(nodes[-1].stop)
-        for _ in range(WAITS_MAX):
-            if all(len(shard["voters"]) == len(nodes) for shard in client.status()["shards"]):
-                return (at_rest(nodes) - before) / 2 - start_seconds
-            time.sleep(REST_SECONDS)
+    at_rest(cluster.running, REST_SECONDS, REST_SHARE)
+    before = cpu_seconds(cluster.running)
+    cluster.add()
+    cluster.add()
+    for _ in range(WAITS_MAX):
+        if all(len(shard["voters"]) == 3 for shard in cluster.status()["shards"]):
+            return (at_rest(cluster.running, REST_SECONDS, REST_SHARE) - before) / 2 - start_seconds
+        time.sleep(REST_SECONDS)  # a status costs processor time too
     sys.exit("the new nodes have not got all shards")
 
 
@@ -151,11 +134,6 @@ def run(*command: str | Path) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         sys.exit(f"{' '.join(map(str, command))} failed:\n{done.stderr[-2000:]}")
-
-
-def shardforge(*arguments: str | Path) -> None:
-    """One command of ours."""
-    run(sys.executable, "-m", "shardforge", *arguments)
 
 
 def size_mb(folder: Path) -> float:
@@ -173,12 +151,12 @@ def base_backup(postgres: Running, folder: Path) -> None:
 
 def back_up(node: Running, folder: Path) -> None:
     """Make the next backup in a folder."""
-    shardforge("backup", "create", folder, "--host", f"127.0.0.1:{node.port}")
+    run(*node.command_line("backup", "create", folder))
 
 
 def restore(node: Running, folder: Path) -> None:
     """Restore the last backup of a folder."""
-    shardforge("restore", folder, "--host", f"127.0.0.1:{node.port}")
+    run(*node.command_line("restore", folder))
 
 
 def jobs_alone(report: Report, postgres: Running, ours: Running) -> None:
@@ -190,12 +168,12 @@ def jobs_alone(report: Report, postgres: Running, ours: Running) -> None:
         shutil.rmtree(base)
         report.figures("full backup: CPU s", [peer, cost_of(partial(back_up, ours, made), ours)])
         report.figures("stored: MB", [base_mb, size_mb(made)])
-        other = start_shardforge()
-        stack.callback(other.stop)
-        start_seconds = at_rest([other])
+        cluster = stack.enter_context(started_nodes(1))
+        [other] = cluster.running
+        start_seconds = at_rest([other], REST_SECONDS, REST_SHARE)
         report.figures("restore: CPU s", [peer, cost_of(partial(restore, other, made), other)])
         shutil.rmtree(made)
-        report.figures("new replica: CPU s", [peer, cost_of_replica(other, start_seconds)])
+        report.figures("new replica: CPU s", [peer, cost_of_replica(cluster, start_seconds)])
 
 
 def beside_writers(report: Report, postgres: Running, ours: Running, clients: int, seconds: int) -> None:
@@ -211,14 +189,9 @@ def beside_writers(report: Report, postgres: Running, ours: Running, clients: in
         report.figures("writers alone: tx/s", [one.alone for one in found])
         report.figures("writers beside it: tx/s", [one.beside for one in found])
         report.figures("writers keep", [one.beside / one.alone for one in found])
-        begun = time.monotonic()
-        back_up(ours, made)
-        report.note("the next backup: s", round(time.monotonic() - begun, 1))
-        other = start_shardforge()
-        stack.callback(other.stop)
-        begun = time.monotonic()
-        restore(other, made)
-        report.note("restore into another node: s", round(time.monotonic() - begun, 1))
+        report.note("the next backup: s", round(seconds_of(back_up, ours, made), 1))
+        other = stack.enter_context(start_shardforge())
+        report.note("restore into another node: s", round(seconds_of(restore, other, made), 1))
         report.note("pgbench's sums agree there", consistent(other))
 
 
@@ -233,17 +206,16 @@ class Spell(NamedTuple):
 def spell(node: Running, clients: int, seconds: int) -> Spell:
     """Let pgbench write for some seconds."""
     before = node.cpu_seconds()
-    told = pgbench(node, "-n", "-c", str(clients), "-j", "1", "-T", str(seconds), "-M", "prepared")
-    [count] = PROCESSED.findall(told)
-    return Spell(seconds, int(count), node.cpu_seconds() - before)
+    count = processed(pgbench(node, *timed(clients, seconds)))
+    return Spell(seconds, count, node.cpu_seconds() - before)
 
 
 def spell_with_backups(node: Running, clients: int, every: int, rounds: int) -> Spell:
     """A spell beside the schedule, after its first, full backup. Afterwards the cluster keeps no versions for it."""
     with (
         tempfile.TemporaryDirectory(prefix="backup-bench-") as name,
-        psycopg.connect(node.dsn, autocommit=True) as connection,
-        connect(f"127.0.0.1:{node.port}") as client,
+        node.connect() as connection,
+        connect(node.address) as client,
     ):
         connection.execute(f"ALTER SYSTEM SET backup.every = '{every}s'")
         connection.execute(SQL("ALTER SYSTEM SET backup.destination = {}").format(name))
@@ -261,32 +233,28 @@ def spell_with_backups(node: Running, clients: int, every: int, rounds: int) -> 
 
 def at_intervals(clients: int, every: int, rounds: int) -> None:
     """Report what backups at an interval cost the writers."""
-    node = start_shardforge()
-    try:
+    with start_shardforge() as node:
         loaded(node, 1)
         spell(node, clients, WARMING_SECONDS)
         before = spell(node, clients, max(1, rounds * every // 2))
         beside = spell_with_backups(node, clients, every, rounds)
         after = spell(node, clients, max(1, rounds * every // 2))
-    finally:
-        node.stop()
     both = Spell(*map(sum, zip(before, after, strict=True))), beside
     report = Report("backups-at-intervals", ["alone", "with backups"])
     report.figures("writers: tx/s", [one.transactions / one.seconds for one in both])
     report.figures("node and workers: CPU us each", [one.node_seconds / one.transactions * 1e6 for one in both])
     report.note("transactions in one backup", beside.transactions // rounds)
-    report.save()
 
 
 def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--megabytes", type=int, default=1000)
-    parser.add_argument("--clients", type=int, default=4)
-    parser.add_argument("--seconds", type=int, default=15, help="of load before the backup")
-    parser.add_argument("--every", type=int, default=0, help="measure only backups at this interval, in seconds")
-    parser.add_argument("--rounds", type=int, default=18, help="of that interval; from 16 on a merge is among them")
-    options = parser.parse_args()
+    options = parse(
+        __doc__,
+        megabytes=1000,
+        clients=4,
+        seconds=(15, "of load before the backup"),
+        every=(0, "measure only backups at this interval, in seconds"),
+        rounds=(18, "of that interval; from 16 on a merge is among them"),
+    )
     if options.every:
         at_intervals(options.clients, options.every, options.rounds)
         return
@@ -298,8 +266,3 @@ def main() -> None:
         jobs_alone(report, postgres, ours)
         if options.clients:
             beside_writers(report, postgres, ours, options.clients, options.seconds)
-        report.save()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,33 +1,24 @@
 """Loads, index builds and rewrites on one ShardForge node and one PostgreSQL, in turn within one run.
 
-    python -m bench.bulk [--rounds 3] [--scale 10] [--only TEXT] [--three]
-
 `pgbench -i` of the scale; COPY of 600,000 rows of TPC-H's lineitem into a table with a key, and of 600,000 others
 beside them; then an index over the pgbench_accounts, a hundred thousand rows a scale, and another type for one of its
-columns. Seconds, and in brackets those of processor time and the most memory that a server had, in MB; the ratio is
-PostgreSQL's time to ours. All work begins when both servers have finished what the last one left behind. `--only`: work
-with these words in its name, and what that needs. `--three`: three nodes beside a PostgreSQL with two synchronous
-standbys.
+columns. All work begins when both servers have finished what the last one left behind.
+Three nodes stand beside a PostgreSQL with two synchronous standbys.
 """
 
 from __future__ import annotations
 
-import argparse
 import subprocess
-import sys
 import tempfile
-import time
 from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
-import psycopg
-
-from bench.clusters import three_postgres, three_shardforge
-from bench.load import loaded
-from bench.servers import Running, peak_memory, postgres_folder, start_postgres, start_shardforge
-from bench.tpch.__main__ import generator
+from bench.load import copy_csv, loaded, seconds_of
+from bench.options import Options, parse
+from bench.report import Report
+from bench.servers import Running, Servers, at_rest, both_sides, cpu_seconds, peak_memory
+from bench.tpch.main import generator
 
 LINEITEM = """CREATE TABLE lineitem (
   l_orderkey bigint, l_partkey int, l_suppkey int, l_linenumber int,
@@ -41,10 +32,6 @@ STATEMENTS = {
     "ALTER TABLE pgbench_accounts ALTER abalance TYPE bigint": "ALTER TABLE pgbench_accounts ALTER abalance TYPE int",
 }
 """What is measured, and what takes it back."""
-BLOCK = 1 << 20
-QUIET = 0.03
-"""Processor time that servers take in half a second when they have nothing to do."""
-QUIET_SECONDS_MAX = 60.0
 
 
 @cache
@@ -57,18 +44,11 @@ def lineitem(folder: Path) -> list[Path]:
 
 def copied(server: Running, file: Path, *, anew: bool = True) -> float:
     """Seconds of a COPY into a new table, or beside the rows that are there."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
+    with server.connect() as connection:
         if anew:
             connection.execute("DROP TABLE IF EXISTS lineitem")
             connection.execute(LINEITEM)
-        begun = time.monotonic()
-        with (
-            connection.cursor().copy("COPY lineitem FROM STDIN (FORMAT csv, HEADER)") as copy,
-            file.open("rb") as source,
-        ):
-            while block := source.read(BLOCK):
-                copy.write(block)
-        return time.monotonic() - begun
+        return seconds_of(copy_csv, connection, "lineitem", file)
 
 
 def copied_beside(server: Running, first: Path, second: Path) -> float:
@@ -79,75 +59,26 @@ def copied_beside(server: Running, first: Path, second: Path) -> float:
 
 def done(server: Running, statement: str) -> float:
     """Seconds of a statement."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
-        begun = time.monotonic()
-        connection.execute(statement.encode())
-        return time.monotonic() - begun
+    with server.connect() as connection:
+        return seconds_of(connection.execute, statement)
 
 
-Members = Sequence[Running]
-"""One server, or a primary and those that follow it."""
-
-
-class Cost(NamedTuple):
-    """What some work took."""
-
-    seconds: float
-    processor: float
-    memory_mb: float
-
-    def __str__(self) -> str:
-        return f"{self.seconds:.2f} ({self.processor:.2f}, {self.memory_mb:.0f})"
-
-
-def processor(members: Members) -> float:
-    """Processor time that the servers have had so far."""
-    return sum(server.cpu_seconds() for server in members)
-
-
-def cost(members: Members, work: Callable[[Running], float]) -> Cost:
-    """What some work takes, which the first server is asked for."""
-    before = processor(members)
+def cost(members: Servers, work: Callable[[Running], float]) -> tuple[float, float, float]:
+    """The seconds of some work at the first server, the processor time of all, and the first one's most memory."""
+    before = cpu_seconds(members)
     with peak_memory(members[0]) as memory:
         seconds = work(members[0])
-    return Cost(seconds, processor(members) - before, max(memory))
-
-
-def rest(servers: Sequence[Members]) -> None:
-    """Return when the servers have finished what their last work left behind."""
-    until, before = time.monotonic() + QUIET_SECONDS_MAX, -1.0
-    while (now := sum(map(processor, servers))) - before > QUIET * len(servers[0]) and time.monotonic() < until:
-        before = now
-        time.sleep(0.5)
+    return seconds, cpu_seconds(members) - before, max(memory)
 
 
 def main() -> None:
-    """Run it."""
-    parser = argparse.ArgumentParser(prog="python -m bench.bulk")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--scale", type=int, default=10)
-    parser.add_argument("--only", default="")
-    parser.add_argument("--three", action="store_true")
-    options = parser.parse_args()
-    if postgres_folder() is None:
-        sys.exit("PostgreSQL's server programs are not installed (Debian: postgresql)")
-    with tempfile.TemporaryDirectory() as folder:
-        servers: list[Members] = []
-        try:
-            if options.three:
-                servers += [three_postgres().members]
-                servers += [three_shardforge().members]
-            else:
-                servers += [[start_postgres()]]
-                servers += [[start_shardforge()]]
-            _compare(servers, Path(folder), options)
-        finally:
-            for server in [member for members in servers for member in reversed(members)]:
-                server.stop()
+    options = parse(__doc__, rounds=3, scale=10, only="", nodes=[1, 3])
+    with tempfile.TemporaryDirectory() as folder, both_sides(options.nodes) as sides:
+        _compare(sides, Path(folder), options)
 
 
-def _compare(servers: Sequence[Members], folder: Path, options: argparse.Namespace) -> None:
-    print(f"{'':<66}{'PostgreSQL s':>24}{'ShardForge s':>24}{'ratio':>8}")
+def _compare(servers: Sequence[Servers], folder: Path, options: Options) -> None:
+    report = Report("bulk", [members[0] for members in servers], width=72)
     work = {
         f"pgbench -i -s {options.scale}": lambda server: loaded(server, options.scale),
         "COPY of 600,000 rows of lineitem": lambda server: copied(server, lineitem(folder)[0]),
@@ -163,17 +94,9 @@ def _compare(servers: Sequence[Members], folder: Path, options: argparse.Namespa
         for _ in range(options.rounds):
             costs = []
             for members in servers:
-                rest(servers)
+                at_rest([*servers[0], *servers[1]], share=0.03)
                 costs.append(cost(members, measure))
                 if name in STATEMENTS:
                     done(members[0], STATEMENTS[name])
             rounds.append(costs)
-        theirs, ours, ratio = (
-            sorted(values)[len(rounds) // 2]
-            for values in zip(*((theirs, ours, theirs.seconds / ours.seconds) for theirs, ours in rounds), strict=True)
-        )
-        print(f"{name:<66}{theirs!s:>24}{ours!s:>24}{ratio:>8.2f}", flush=True)
-
-
-if __name__ == "__main__":
-    main()
+        report.several(name, ("s", "CPU s", "MB"), rounds)

@@ -1,14 +1,11 @@
 """The processor time of one call between two nodes, at the node that asks and at the one that answers.
 
-    python -m bench.calls [--count 16000] [--under-way 4,16,64]
-
 First a call that is answered with as many bytes as it brings, then the read of one key of a shard that the other node
 leads. Each side is a process of its own, and only their processor time counts, so other programs hardly change it.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import subprocess
 import sys
@@ -17,6 +14,7 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
+from bench.options import Options, parse
 from shardforge.cluster.members import member_key
 from shardforge.config import load
 from shardforge.ids import INFINITY, NodeId
@@ -43,7 +41,7 @@ async def answer() -> None:
     await node.stop()
 
 
-async def ask(port: int, options: argparse.Namespace) -> None:
+async def ask(port: int, options: Options) -> None:
     """The node that asks, and prints the figures."""
     node = Node(load(flags=FLAGS), seeds=[f"127.0.0.1:{port}"])
     await node.start()
@@ -77,21 +75,12 @@ async def ask(port: int, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """Run both sides."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--count", type=int, default=16_000)
-    parser.add_argument("--under-way", default="4,16,64")
-    parser.add_argument("--answer", action="store_true", help=argparse.SUPPRESS)
-    options = parser.parse_args()
+    options = parse(__doc__, count=16_000, under_way="4,16,64", answer=(False, "be the other side"))
     if options.answer:
         uvloop.run(answer())
         return
-    command = [sys.executable, "-m", "bench.calls", "--answer"]
+    command = [sys.executable, "-m", "bench", "calls", "--answer"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         assert other.stdout is not None, "a pipe"
         uvloop.run(ask(int(other.stdout.readline()), options))
         other.communicate()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,18 +1,14 @@
 """What a pgbench transaction costs each of several nodes, when its client is at the shard's leader or at another.
 
-    python -m bench.cpu_per_node [--workload simple-update,tpc-b] [--nodes 3] [--clients 12] [--count 1200]
-        [--at leader,others] [--rounds 3]
-
 Each node runs on a thread of its own, whose processor time is taken: for comparing two versions of the code. On a busy
 machine that time says little. Instructions do not depend on it; callgrind counts them by thread:
 
     valgrind --tool=callgrind --separate-threads=yes --instr-atstart=no --callgrind-out-file=FILE python -m
-        bench.cpu_per_node --callgrind ...
+        bench cpu_per_node --callgrind ...
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import gc
 import os
@@ -30,6 +26,7 @@ from typing import Any, TypeVar
 import uvloop
 
 from bench.cpu_per_transaction import FILL_ACCOUNTS, TABLES, WORKLOADS, Client, Statement
+from bench.options import Options, parse
 from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
@@ -113,9 +110,7 @@ def whole(members: Sequence[Member]) -> bool:
     )
 
 
-def measure(
-    members: Sequence[Member], workload: str, at: str, options: argparse.Namespace
-) -> list[tuple[float, float]]:
+def measure(members: Sequence[Member], workload: str, at: str, options: Options) -> list[tuple[float, float]]:
     """Microseconds of each node's thread for a transaction, in the round in which all together took least."""
     leaders = [
         one for one in members if one.node.host and any(r.id and r.group.is_leader for r in one.node.host.replicas)
@@ -152,16 +147,16 @@ def control(*arguments: str) -> None:
 
 
 def main() -> None:
-    """Run the nodes and measure each workload."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0] if __doc__ else "")
-    parser.add_argument("--workload", default="simple-update,tpc-b")
-    parser.add_argument("--at", default="leader,others")
-    parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--clients", type=int, default=12)
-    parser.add_argument("--count", type=int, default=1200)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--callgrind", action="store_true")
-    options = parser.parse_args()
+    options = parse(
+        __doc__,
+        workload="simple-update,tpc-b",
+        at="leader,others",
+        nodes=3,
+        clients=12,
+        count=1200,
+        rounds=3,
+        callgrind=False,
+    )
     folder = Path(tempfile.mkdtemp(prefix="shardforge-cpu-"))
     members: list[Member] = []
     try:
@@ -189,7 +184,3 @@ def main() -> None:
         for member in reversed(members):
             member.stop()
         shutil.rmtree(folder, ignore_errors=True)
-
-
-if __name__ == "__main__":
-    main()

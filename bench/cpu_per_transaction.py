@@ -1,8 +1,5 @@
 """The processor time that one pgbench transaction costs a node, without sockets: what is left when the network is free.
 
-    python -m bench.cpu_per_transaction [--workload simple-update,tpc-b,select-only] [--clients 8] [--count 4000]
-        [--rounds 3] [--mode prepared] [--engine rocksdb] [--accounts 20000] [--profile 40]
-
 Clients are `Connection`s over transports that answer at once; the log is synced to disk as ever. What is measured is
 the time of the whole process, every thread, so neither a slow disk nor other programs change the figure; the best of
 the rounds counts.
@@ -10,7 +7,6 @@ the rounds counts.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import cProfile
 import gc
@@ -25,6 +21,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import uvloop
+
+from bench.options import Options, parse
 from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.scheduler import yielding
@@ -186,7 +185,7 @@ class Client(asyncio.Transport):
         """One statement at a time is on its way."""
 
 
-async def measure(node: Node, workload: str, options: argparse.Namespace) -> float:
+async def measure(node: Node, workload: str, options: Options) -> float:
     """Microseconds of processor time for each transaction, in the best round."""
     script = [Statement(n, text, options.mode) for n, text in enumerate(WORKLOADS[workload])]
     clients = [Client(node, script, options.accounts, seed) for seed in range(options.clients)]
@@ -213,7 +212,7 @@ async def measure(node: Node, workload: str, options: argparse.Namespace) -> flo
     return best
 
 
-async def main(options: argparse.Namespace) -> None:
+async def measure_all(options: Options) -> None:
     """Fill the tables and measure each workload."""
     yielding.use(Scheduler(time.perf_counter, collects=True), everywhere=True)  # as the server does
     folder = Path(tempfile.mkdtemp(prefix="shardforge-cpu-"))
@@ -248,22 +247,20 @@ async def main(options: argparse.Namespace) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def arguments() -> argparse.Namespace:
-    """The command line."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0] if __doc__ else "")
-    parser.add_argument("--workload", default=",".join(WORKLOADS))
-    parser.add_argument("--clients", type=int, default=8)
-    parser.add_argument("--count", type=int, default=4000)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--mode", choices=("simple", "extended", "prepared"), default="prepared")
-    parser.add_argument("--accounts", type=int, default=ACCOUNTS)
-    parser.add_argument("--engine", choices=("rocksdb", "memory"), default="rocksdb")
-    parser.add_argument("--profile", type=int, default=0, metavar="LINES")
-    return parser.parse_args()
+def main() -> None:
+    options = parse(
+        __doc__,
+        workload=",".join(WORKLOADS),
+        clients=8,
+        count=4000,
+        rounds=3,
+        mode=["prepared", "simple", "extended"],
+        accounts=ACCOUNTS,
+        engine=["rocksdb", "memory"],
+        profile=0,
+    )
+    uvloop.run(measure_all(options))
 
 
 if __name__ == "__main__":
-    import uvloop
-
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(main(arguments()))
+    main()

@@ -26,11 +26,6 @@ _PUT = "/etcdserverpb.KV/Put"
 _RANGE = "/etcdserverpb.KV/Range"
 
 
-def available() -> bool:
-    """Whether etcd is installed (Debian: etcd-server)."""
-    return shutil.which("etcd") is not None
-
-
 def _field(number: int, data: bytes) -> bytes:
     return bytes([number << 3 | 2, len(data)]) + data
 
@@ -54,8 +49,6 @@ REQUESTS: dict[str, tuple[str, Callable[[], bytes]]] = {
 class Etcd:
     """Three members in temporary folders."""
 
-    name = "etcd"
-
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="etcd-bench-"))
         peers = {f"m{number}": free_port() for number in (1, 2, 3)}
@@ -65,29 +58,11 @@ class Etcd:
         for name, port in peers.items():
             client = free_port()
             self.clients.append(client)
-            command = [
-                "etcd",
-                "--name",
-                name,
-                "--data-dir",
-                self.folder / name,
-                "--logger",
-                "zap",
-                "--log-level",
-                "error",
-                "--listen-peer-urls",
-                f"http://127.0.0.1:{port}",
-                "--initial-advertise-peer-urls",
-                f"http://127.0.0.1:{port}",
-                "--listen-client-urls",
-                f"http://127.0.0.1:{client}",
-                "--advertise-client-urls",
-                f"http://127.0.0.1:{client}",
-                "--initial-cluster",
-                cluster,
-                "--initial-cluster-state",
-                "new",
-            ]
+            for_peers, for_clients = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{client}"
+            command = f"""etcd --name {name} --data-dir {name} --logger zap --log-level error
+                --listen-peer-urls {for_peers} --initial-advertise-peer-urls {for_peers}
+                --listen-client-urls {for_clients} --advertise-client-urls {for_clients}
+                --initial-cluster {cluster} --initial-cluster-state new""".split()
             with (self.folder / f"{name}.log").open("wb") as output:
                 self.processes.append(subprocess.Popen(command, stdout=output, stderr=output, cwd=self.folder))
         asyncio.run(self._ready())
@@ -122,7 +97,7 @@ class Etcd:
             await channel.close()
         return done / elapsed
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Stop the members and remove their folders."""
         for process in self.processes:
             process.terminate()

@@ -1,19 +1,18 @@
 """The processor time of common expressions for each row, beside PostgreSQL's.
 
-    python -m bench.expressions [--rows 2000] [--only search]
-
 Each expression is computed for all rows of a table, and its values are counted. The time includes the scan, which the
 first line shows alone. The table is too small for the columnar copy.
 """
 
 from __future__ import annotations
 
-import argparse
 from contextlib import ExitStack
 from typing import Any
 
 import psycopg
 
+from bench.options import parse
+from bench.report import Report
 from bench.servers import Running, beside_postgres, process_clock
 
 ROUNDS = 5
@@ -92,22 +91,14 @@ def seconds(server: Running, connection: psycopg.Connection[Any], query: str) ->
 
 
 def main() -> None:
-    """Print a line for each expression."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", type=int, default=2000)
-    parser.add_argument("--only", choices=[family for family, _ in FAMILIES], help="one family of expressions")
-    options = parser.parse_args()
+    options = parse(__doc__, rows=2000, only=([None, *dict(FAMILIES.keys())], "one family of expressions"))
     with beside_postgres() as servers, ExitStack() as stack:
-        sides = [(server, stack.enter_context(psycopg.connect(server.dsn, autocommit=True))) for server in servers]
+        sides = [(server, stack.enter_context(server.connect())) for server in servers]
         for _, connection in sides:
             connection.execute(TABLE.format(rows=options.rows))
-        print(f"{'microseconds for each row':66}", *(f"{server.name:>10}" for server in servers), " ratio")
+        print("Microseconds for each row")
+        report = Report("expressions", servers, width=66)
         for (family, table), expressions in FAMILIES.items():
             for expression in expressions if options.only in (None, family) else ():
                 times = [seconds(*side, f"SELECT count({expression}) FROM {table}") for side in sides]
-                ratio = f"{times[1] / times[0]:6.1f}" if len(times) > 1 else ""
-                print(f"{expression:66}", *(f"{1e6 * time / options.rows:10.2f}" for time in times), ratio, flush=True)
-
-
-if __name__ == "__main__":
-    main()
+                report.figures(expression, [1e6 * time / options.rows for time in times])

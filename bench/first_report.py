@@ -1,20 +1,16 @@
 """The first report on a large table, by the clock: after its load, after a restart and after a kill.
 
-    python -m bench.first_report [--rows 1000000] [--pause 5]
-
 Each figure is one query, sent as soon as the server takes connections, or after the pause.
 """
 
 from __future__ import annotations
 
-import argparse
 import random
 import signal
-import sys
 import time
 
-import psycopg
-
+from bench.options import parse
+from bench.report import Report
 from bench.servers import Running, beside_postgres
 
 TABLE = "CREATE TABLE {} (id bigint PRIMARY KEY, region int, day date, amount numeric(12,2), note text)"
@@ -32,7 +28,7 @@ def lines(rows: int) -> bytes:
 
 def load(server: Running, table: str, data: bytes) -> None:
     """Make a table and fill it."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
+    with server.connect() as connection:
         connection.execute(TABLE.format(table).encode())
         with connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as copy:
             copy.write(data)
@@ -40,7 +36,7 @@ def load(server: Running, table: str, data: bytes) -> None:
 
 def report(server: Running, table: str) -> tuple[float, object]:
     """The seconds that the report takes, and its rows."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
+    with server.connect() as connection:
         begun = time.monotonic()
         rows = connection.execute(REPORT.format(table).encode()).fetchall()
         return time.monotonic() - begun, rows
@@ -56,8 +52,7 @@ def measure(server: Running, data: bytes, pause: float) -> dict[str, tuple[float
     server.restart(signal.SIGINT)
     found["at once after a restart"] = report(server, "sale")
     time.sleep(pause)
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
-        connection.execute("UPDATE sale SET amount = 0 WHERE id < 100")
+    server.execute("UPDATE sale SET amount = 0 WHERE id < 100")
     server.restart(signal.SIGQUIT if server.name == "PostgreSQL" else signal.SIGKILL)
     found["at once after a change and a kill"] = report(server, "sale")
     server.restart(signal.SIGINT)
@@ -69,24 +64,12 @@ def measure(server: Running, data: bytes, pause: float) -> dict[str, tuple[float
 
 
 def main() -> int:
-    """Run it."""
-    parser = argparse.ArgumentParser(prog="python -m bench.first_report")
-    parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--pause", type=float, default=5.0, help="seconds")
-    options = parser.parse_args()
+    options = parse(__doc__, rows=1_000_000, pause=(5.0, "seconds"))
     with beside_postgres() as servers:
-        if len(servers) < 2:
-            print("PostgreSQL's server programs are not installed (Debian: postgresql)")
-            return 2
         data = lines(options.rows)
         theirs, ours = (measure(server, data, options.pause) for server in servers)
-    print(f"{'':<36} {'PostgreSQL ms':>14} {'ShardForge ms':>14} {'ratio':>7}")
-    for name, (seconds, rows) in ours.items():
-        peer, wanted = theirs[name]
-        note = "" if rows == wanted else "  ANOTHER ANSWER"
-        print(f"{name:<36} {peer * 1000:>14.0f} {seconds * 1000:>14.0f} {seconds / peer:>7.1f}{note}")
-    return int(any(rows != theirs[name][1] for name, (_, rows) in ours.items()))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    table = Report("first_report", servers)
+    for name in ours:
+        table.figures(f"{name}, ms", [1000 * theirs[name][0], 1000 * ours[name][0]])
+    table.note("answers that differ", different := [name for name in ours if ours[name][1] != theirs[name][1]])
+    return int(bool(different))

@@ -1,7 +1,5 @@
 """Mixed statements with ever new literals against one node, and its memory over time.
 
-    python -m bench.literals [--minutes 60] [--rate 150] [--small-caches]
-
 The tables keep their number of rows, so the node's memory must stop growing once its caches are full. The default
 caches take hours to fill at this rate: `--small-caches` makes them fill in minutes. Ends with 1 when memory still
 grows in the last third of the run.
@@ -9,7 +7,6 @@ grows in the last third of the run.
 
 from __future__ import annotations
 
-import argparse
 import itertools
 import random
 import statistics
@@ -19,6 +16,7 @@ from collections.abc import Iterator
 
 import psycopg
 
+from bench.options import parse
 from bench.report import Report
 from bench.servers import Running, start_shardforge
 
@@ -82,13 +80,13 @@ def measured(server: Running, minutes: int, rate: float, report: Report) -> list
     """The node's mean memory in each minute, in MB. One session lasts, and others come and go."""
     texts = statements(random.Random(1))
     found = []
-    with psycopg.connect(server.dsn, autocommit=True, prepare_threshold=None) as lasting:
+    with server.connect(prepare_threshold=None) as lasting:
         lasting.execute(SCHEMA.encode())
         for minute in range(1, minutes + 1):
             before, count, samples = server.cpu_seconds(), 0, []
             for _ in range(60 // SAMPLE_SECONDS):
                 count += preemptible(lasting, texts, SAMPLE_SECONDS - 1, rate)
-                with psycopg.connect(server.dsn, autocommit=True, prepare_threshold=None) as short:
+                with server.connect(prepare_threshold=None) as short:
                     count += preemptible(short, texts, 1, rate)
                 samples.append(server.anonymous_mb())
             found.append(statistics.mean(samples))
@@ -98,26 +96,13 @@ def measured(server: Running, minutes: int, rate: float, report: Report) -> list
 
 
 def main() -> None:
-    """Measure, print, and judge."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=int, default=60)
-    parser.add_argument("--rate", type=float, default=150, help="statements a second")
-    parser.add_argument("--small-caches", action="store_true")
-    options = parser.parse_args()
+    options = parse(__doc__, minutes=60, rate=(150.0, "statements a second"), small_caches=False)
     if options.minutes < 6:
-        parser.error("a trend needs at least 6 minutes")
+        options.error("a trend needs at least 6 minutes")
     report = Report("literals", ["ShardForge"])
-    server = start_shardforge(settings=SMALL_CACHES if options.small_caches else None)
-    try:
+    with start_shardforge(settings=SMALL_CACHES if options.small_caches else None) as server:
         memory = measured(server, options.minutes, options.rate, report)
-    finally:
-        server.stop()
     last = memory[-(len(memory) // 3) :]
     growth = statistics.linear_regression(range(len(last)), last).slope
     report.figures("last third, MB a minute", [growth])
-    report.save()
     sys.exit(f"memory still grows by {growth:.2f} MB a minute" if growth > GROWTH_MB_PER_MINUTE_MAX else None)
-
-
-if __name__ == "__main__":
-    main()

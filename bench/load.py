@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import psycopg
@@ -16,7 +18,10 @@ from bench.servers import Running
 WORKLOADS = {"select-only": ["-S"], "simple-update": ["-N"], "tpc-b": []}
 COPY_ROWS = 200_000
 KEYS = 100_000
-
+KEY_TABLE = (
+    "CREATE TABLE bench_kv (id int PRIMARY KEY, v bigint)",
+    f"INSERT INTO bench_kv SELECT generate_series(1, {KEYS}), 0",
+)
 SCRIPTS = {
     "put": (
         f"\\set id random(1, {KEYS})\n\\set v random(1, 1000000000)\n"
@@ -29,8 +34,7 @@ SCRIPTS = {
 
 def pgbench_command(server: Running, *arguments: str) -> list[str]:
     """pgbench on the server."""
-    where = ["-h", "127.0.0.1", "-p", str(server.port), "-U", server.user]
-    return ["pgbench", *where, *arguments, "shardforge"]
+    return ["pgbench", *arguments, server.dsn]
 
 
 def pgbench(server: Running, *arguments: str) -> str:
@@ -47,35 +51,24 @@ def timed(clients: int, seconds: int, mode: str = "prepared") -> list[str]:
     return ["-n", "-c", str(clients), "-j", "1", "-T", str(seconds), "-M", mode]
 
 
-def rate(server: Running, workload: str, clients: int, seconds: int, mode: str) -> float:
+def rate(server: Running, workload: str, clients: int, seconds: int, mode: str = "prepared") -> float:
     """Transactions a second, without connecting. A failed transaction ends the program."""
     if workload in SCRIPTS:
         return script_rate(server, SCRIPTS[workload], clients, seconds, mode)
-    return _rate_in(server, pgbench(server, *timed(clients, seconds, mode), *WORKLOADS[workload]))
+    return _rate_in(pgbench(server, *timed(clients, seconds, mode), *WORKLOADS[workload]))
 
 
-def script_rate(server: Running, text: str, clients: int, seconds: int, mode: str) -> float:
+def script_rate(server: Running, text: str, clients: int, seconds: int, mode: str = "prepared") -> float:
     """As `rate`, of a script of pgbench's."""
     with tempfile.NamedTemporaryFile("w", suffix=".sql", encoding="ascii") as script:
         script.write(text)
         script.flush()
         arguments = [*timed(clients, seconds, mode), "-f", script.name]
-        return _rate_in(server, pgbench(server, *arguments))
+        return _rate_in(pgbench(server, *arguments))
 
 
-def _rate_in(server: Running, output: str) -> float:
-    tps = re.search(r"tps = ([0-9.]+)", output)
-    failed = re.search(r"number of failed transactions: (\d+)", output)
-    if tps is None or failed is None or failed[1] != "0":
-        sys.exit(f"{server.name}: unexpected output of pgbench:\n{output}")
-    return float(tps[1])
-
-
-def make_keys(server: Running) -> None:
-    """The table of puts and gets, every key in it."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
-        connection.execute("CREATE TABLE bench_kv (id int PRIMARY KEY, v bigint)")
-        connection.execute(f"INSERT INTO bench_kv SELECT i, 0 FROM generate_series(1, {KEYS}) i")
+def _rate_in(output: str) -> float:
+    return float(re.findall(r"tps = ([0-9.]+)", output)[0]) if processed(output) else 0.0
 
 
 def copy_rate(server: Running) -> float:
@@ -96,29 +89,30 @@ def copy_rate(server: Running) -> float:
 
 def consistent(server: Running) -> bool:
     """pgbench's own invariants: accounts = history; branches = tellers (simple-update changes neither)."""
-    with psycopg.connect(server.dsn) as connection:
-        sums = [
-            connection.execute(f"SELECT coalesce(sum({column}), 0) FROM {table}").fetchone()
-            for column, table in (
-                ("bbalance", "pgbench_branches"),
-                ("tbalance", "pgbench_tellers"),
-                ("abalance", "pgbench_accounts"),
-                ("delta", "pgbench_history"),
-            )
-        ]
-    branches, tellers, accounts, history = sums
+    columns = {"branches": "bbalance", "tellers": "tbalance", "accounts": "abalance", "history": "delta"}
+    sums = [f"SELECT coalesce(sum({column}), 0) FROM pgbench_{table}" for table, column in columns.items()]
+    branches, tellers, accounts, history = map(server.execute, sums)
     return branches == tellers and accounts == history
 
 
-def loaded(server: Running, scale: int) -> float:
-    """pgbench's tables made and filled; how many seconds that took."""
+def seconds_of(work: Callable[..., object], *arguments: object) -> float:
     begun = time.monotonic()
-    pgbench(server, "-i", "-q", "-s", str(scale))
+    work(*arguments)
     return time.monotonic() - begun
 
 
-def results_folder() -> Path:
-    """Where reports are kept."""
-    folder = Path(__file__).parent / "results"
-    folder.mkdir(exist_ok=True)
-    return folder
+def loaded(server: Running, scale: int) -> float:
+    """Make and fill pgbench's tables, and return the seconds."""
+    return seconds_of(pgbench, server, "-i", "-q", "-s", str(scale))
+
+
+def copy_csv(connection: psycopg.Connection, table: str, file: Path) -> None:
+    with connection.cursor().copy(f"COPY {table} FROM STDIN (FORMAT csv, HEADER)") as copy, file.open("rb") as source:
+        shutil.copyfileobj(source, copy, 1 << 20)
+
+
+def processed(output: str) -> int:
+    """The transactions in pgbench's output, none of which may have failed."""
+    if "failed transactions: 0 " not in output:
+        sys.exit(f"unexpected output of pgbench:\n{output}")
+    return int(re.findall(r"actually processed: (\d+)", output)[0])

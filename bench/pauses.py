@@ -1,7 +1,5 @@
 """What long statements cost other sessions, against the promise of docs/design/scheduling.md.
 
-    python -m bench.pauses [--three] [--only WORD,WORD] [--seconds 60] [--table FILE.md] [--stacks]
-
 Beside values of up to 1 MB and transactions of up to a million rows, others wait 50 ms at most. Beside values of 50 MB,
 no election starts and a cancel takes less than a second. The last lines sum up these figures.
 
@@ -14,13 +12,11 @@ killed, and the next statement gets a new one. `--stacks` shows the longest time
 
 from __future__ import annotations
 
-import argparse
 import multiprocessing
-import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -29,9 +25,9 @@ from typing import Any
 import psycopg
 
 from bench import pauses_statements, pauses_values
-from bench.clusters import three_shardforge
+from bench.options import parse
 from bench.pauses_statements import Long
-from bench.servers import Running, start_shardforge
+from bench.servers import Running, started_nodes
 from shardforge.client import connect
 from shardforge.errors import DatabaseError
 
@@ -76,7 +72,7 @@ class Measured:
 
 def elections_at(node: Running) -> int:
     """How many elections a node has started."""
-    with connect(f"127.0.0.1:{node.port}", user=node.user) as client:
+    with connect(node.address, user=node.user) as client:
         lines = client.metrics().splitlines()
     return sum(int(float(line.split()[-1])) for line in lines if "elections_started_total" in line and line[0] != "#")
 
@@ -179,20 +175,14 @@ class Nodes:
         self._three = three
         self._stacks = stacks
         self._nodes: list[Running] = []
-        self._notes: list[Path] = []
-        """Where each node's watchdog writes."""
+        self._stack = ExitStack()
         self._observers: list[Observer] = []
         self._made: set[str] = set()
 
-    def _start(self, **options: Any) -> Running:
-        if not self._stacks:
-            return start_shardforge(**options)
-        self._notes.append(Path(tempfile.mkstemp(prefix="turns-")[1]))
-        return start_shardforge(program="bench.watchdog", settings={"WATCHDOG": str(self._notes[-1])}, **options)
-
     def _prepare(self, long: Long) -> None:
         if not self._nodes:
-            self._nodes = three_shardforge(start=self._start).members if self._three else [self._start()]
+            module = "bench.watchdog" if self._stacks else "shardforge"
+            self._nodes = self._stack.enter_context(started_nodes(3 if self._three else 1, module=module)).running
             self._made = set()
             carried_out(self._nodes[0].dsn, make_other)
             self._observers = [Observer(node, row) for row, node in enumerate(self._nodes, 1)]
@@ -214,8 +204,8 @@ class Nodes:
         elections = sum(map(elections_at, self._nodes))
         for observer in self._observers:
             observer.longest()
-        for notes in self._notes:
-            notes.write_text("", encoding="utf-8")
+        for node in self._nodes:
+            (node.folder / "turns").write_text("", encoding="utf-8")
         mine.send("run")
         begun = time.perf_counter()
         ended = mine.recv() if mine.poll(SCRIPT_TIMEOUTS * seconds + GRACE_SECONDS) else "silent"
@@ -226,28 +216,23 @@ class Nodes:
         names = ("leader", "follower", "client's node") if self._three else ("",)
         waited = {name: observer.longest() for name, observer in zip(names, self._observers, strict=True)}
         if None in waited.values() or ended == "silent":
-            self.stop(kill=True)
+            self.stop()
             return Measured(took, "silent", 0, waited)
         return Measured(took, ended, sum(map(elections_at, self._nodes)) - elections, waited)
 
     def longest_turns(self, position: int) -> list[str]:
         """The longest turns that a node's watchdog has noted: milliseconds, and where."""
-        if not self._notes:
+        if not self._nodes:
             return []
-        turns = self._notes[position].read_text(encoding="utf-8").splitlines()
+        turns = (self._nodes[position].folder / "turns").read_text(encoding="utf-8").splitlines()
         return sorted(turns, key=lambda turn: int(turn.split()[0]), reverse=True)[:TURNS_SHOWN]
 
-    def stop(self, *, kill: bool = False) -> None:
+    def stop(self) -> None:
         """End them."""
         for observer in self._observers:
             observer.stop()
-        for node in reversed(self._nodes):
-            if kill:
-                node.process.kill()
-            node.stop()
-        for notes in self._notes:
-            notes.unlink()
-        self._nodes, self._observers, self._notes = [], [], []
+        self._stack.close()
+        self._nodes, self._observers = [], []
 
 
 def run_long(dsn: str, name: str, seconds: int, results: Connection) -> None:
@@ -297,14 +282,14 @@ def summary(results: list[tuple[Long, Measured]]) -> Iterator[str]:
 
 
 def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default="", help="words in the names of statements, separated by commas")
-    parser.add_argument("--seconds", type=int, default=60, help="statement_timeout")
-    parser.add_argument("--table", type=Path, help="write the table to this file too")
-    parser.add_argument("--stacks", action="store_true", help="show the longest turns of the event loop")
-    parser.add_argument("--three", action="store_true", help="on three nodes; the client is at one that does not lead")
-    options = parser.parse_args()
+    options = parse(
+        __doc__,
+        only=("", "words in the names of statements, separated by commas"),
+        seconds=(60, "statement_timeout"),
+        table=(Path, "write the table to this file too"),
+        stacks=(False, "show the longest turns of the event loop"),
+        three=(False, "on three nodes; the client is at one that does not lead"),
+    )
     lines = [
         "| statement | seconds | ended | elections | read, ms | processor time | UPDATE, ms | processor time |",
         "|---|---|---|---|---|---|---|---|",
@@ -331,7 +316,3 @@ def main() -> None:
     print("", *summary(results), sep="\n")
     if options.table is not None:
         options.table.write_text("\n".join(lines) + "\n", encoding="utf-8")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

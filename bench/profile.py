@@ -4,17 +4,15 @@ packages and functions in the first node's main thread, as py-spy samples it."""
 from __future__ import annotations
 
 import os
-import resource
 import shutil
 import subprocess
 import tempfile
 from collections import Counter
 from pathlib import Path
 
-from bench.clusters import Three
 from bench.load import pgbench_command, rate, timed
 from bench.report import Report
-from bench.servers import Running, cpu_ticks
+from bench.servers import Running, Servers, commands_seconds, cpu_ticks
 
 CLIENTS = 32
 SAMPLES_A_SECOND = 250
@@ -22,21 +20,14 @@ SHOWN = 20
 _ROOT = "shardforge/"
 
 
-def profile(cluster: Three, seconds: int) -> None:
+def profile(cluster: Servers, seconds: int) -> None:
     """Print and keep where a simple-update load spends its time."""
-    report = Report("cluster_profile", [cluster.front.name])
+    report = Report("cluster_profile", [cluster[0].name])
     _threads(cluster, seconds, report)
     if shutil.which("py-spy") is None:
         print("py-spy is not installed: no shares of functions")
     else:
-        _functions(cluster.front, seconds, report)
-    report.save()
-
-
-def pgbench_cpu_seconds() -> float:
-    """Processor time of the programs that were run and have ended, which under load is pgbench alone."""
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
+        _functions(cluster[0], seconds, report)
 
 
 def _thread_seconds(node: Running) -> tuple[float, float]:
@@ -53,11 +44,11 @@ def _thread_seconds(node: Running) -> tuple[float, float]:
     return main / hertz, others / hertz
 
 
-def _threads(cluster: Three, seconds: int, report: Report) -> None:
-    before, client = [_thread_seconds(node) for node in cluster.members], pgbench_cpu_seconds()
-    found = rate(cluster.front, "simple-update", CLIENTS, seconds, "prepared")
-    client = pgbench_cpu_seconds() - client
-    after = [_thread_seconds(node) for node in cluster.members]
+def _threads(cluster: Servers, seconds: int, report: Report) -> None:
+    before, client = [_thread_seconds(node) for node in cluster], commands_seconds()
+    found = rate(cluster[0], "simple-update", CLIENTS, seconds, "prepared")
+    client = commands_seconds() - client
+    after = [_thread_seconds(node) for node in cluster]
     each = 1e6 / (found * seconds)
     report.figures(f"simple-update, {CLIENTS} clients, tx/s", [found])
     for number, (old, new) in enumerate(zip(before, after, strict=True)):
@@ -71,20 +62,8 @@ def _functions(node: Running, seconds: int, report: Report) -> None:
     command = pgbench_command(node, *timed(CLIENTS, seconds + 2), "-N")
     with tempfile.TemporaryDirectory() as folder:
         stacks = Path(folder) / "stacks"
-        record = [
-            "py-spy",
-            "record",
-            "--pid",
-            str(node.process.pid),
-            "--duration",
-            str(seconds),
-            "--rate",
-            str(SAMPLES_A_SECOND),
-            "--format",
-            "raw",
-            "--output",
-            str(stacks),
-        ]
+        sampling = f"--pid {node.process.pid} --duration {seconds} --rate {SAMPLES_A_SECOND} --format raw"
+        record = ["py-spy", "record", *sampling.split(), "--output", stacks]
         load = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             subprocess.run(record, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

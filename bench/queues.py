@@ -1,7 +1,5 @@
 """Job queues on one node and on PostgreSQL: the processor time of a job that is added, claimed and finished.
 
-    python -m bench.queues [--others 100000] [--jobs 200]
-
 queues.sql has three designs. Each is measured twice: when all but 100 of the other jobs are finished, and when all of
 them wait. PostgreSQL is vacuumed and analyzed after the load; ShardForge is left to itself. The exit status is 1 if the
 servers' answers differ.
@@ -9,16 +7,15 @@ servers' answers differ.
 
 from __future__ import annotations
 
-import argparse
 import json
-import sys
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 from bench.metered import Answer, MeteredSession
+from bench.options import parse
 from bench.report import Report
-from bench.servers import beside_postgres, postgres_folder
+from bench.servers import beside_postgres
 from bench.templates import named_blocks
 
 BLOCKS = named_blocks(Path(__file__).with_suffix(".sql"))
@@ -58,15 +55,9 @@ def measure(session: MeteredSession, design: str, jobs: int) -> tuple[float, lis
 
 
 def main() -> int:
-    """Measure each design on both servers."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--others", type=int, default=100_000, help="jobs that are there before")
-    parser.add_argument("--jobs", type=int, default=200, help="jobs that are measured")
-    arguments = parser.parse_args()
+    arguments = parse(__doc__, others=(100_000, "jobs that are there before"), jobs=(200, "jobs that are measured"))
     if arguments.others < FEW_WAITING or arguments.jobs < 1:
-        parser.error(f"--others must be at least {FEW_WAITING}, and --jobs at least 1")
-    if postgres_folder() is None:
-        parser.error("PostgreSQL's server programs are not installed")
+        arguments.error(f"--others must be at least {FEW_WAITING}, and --jobs at least 1")
     different = []
     with beside_postgres() as (postgres, node), ExitStack() as sessions:
         theirs = sessions.enter_context(closing(MeteredSession(postgres.dsn, None, bound=True)))
@@ -85,9 +76,4 @@ def main() -> int:
                 if any(one != other for one, other in zip(found, expected, strict=False)):
                     different.append(name)
     report.note("answers that differ", "; ".join(different) or "none")
-    report.save()
     return 1 if different else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

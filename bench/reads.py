@@ -1,22 +1,17 @@
 """The processor time of short queries, and of sysbench's `oltp_read_only`, beside PostgreSQL.
 
-    python -m bench.reads [--rounds 3] [--statements 500] [--no-sysbench]
-
 The statements are an ORM's: they name every column, and come as text with other literals each time. Figures are
 microseconds for a statement or a transaction.
 """
 
 from __future__ import annotations
 
-import argparse
-import shutil
 from random import Random
 
-import psycopg
-
+from bench.options import parse
 from bench.report import Report
 from bench.servers import Running, beside_postgres
-from bench.writes import sysbench
+from bench.writes import compare_sysbench
 
 ITEMS = 10_000
 PROJECTS = ITEMS // 25
@@ -53,7 +48,7 @@ QUERIES = {
 
 def microseconds(server: Running, texts: list[str]) -> float:
     """The time of one of the statements, in a session that has run the first of them before."""
-    with psycopg.connect(server.dsn, autocommit=True, prepare_threshold=None) as connection:
+    with server.connect(prepare_threshold=None) as connection:
         connection.execute(texts[0])
         before = server.cpu_seconds()
         for text in texts:
@@ -62,28 +57,13 @@ def microseconds(server: Running, texts: list[str]) -> float:
 
 
 def main() -> None:
-    """Measure each query on both servers in turn."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--statements", type=int, default=500, help="in a round")
-    parser.add_argument("--no-sysbench", action="store_true")
-    options, choice = parser.parse_args(), Random(1)
+    options = parse(__doc__, rounds=3, statements=(500, "in a round"), no_sysbench=False)
+    choice = Random(1)
     with beside_postgres() as servers:
-        report = Report("reads", [server.name for server in servers])
+        report = Report("reads", servers)
         for server in servers:
-            with psycopg.connect(server.dsn, autocommit=True) as connection:
-                connection.execute(TABLES)
-                connection.execute("ANALYZE")
+            server.execute(TABLES, "ANALYZE")
         for name, query in QUERIES.items():
             texts = [query.format(number=choice.randint(1, PROJECTS)) for _ in range(options.statements)]
             report.rounds(name, [[microseconds(server, texts) for server in servers] for _ in range(options.rounds)])
-        if not options.no_sysbench and shutil.which("sysbench"):
-            for server in servers:
-                sysbench(server, "prepare", "oltp_read_only")
-            rounds = [[sysbench(server, "run", "oltp_read_only") for server in servers] for _ in range(options.rounds)]
-            report.rounds("sysbench oltp_read_only", rounds)
-        report.save()
-
-
-if __name__ == "__main__":
-    main()
+        compare_sysbench("oltp_read_only", servers, options, report)

@@ -6,52 +6,46 @@ import json
 import platform
 import statistics
 from collections.abc import Sequence
+from pathlib import Path
 
-from bench.load import results_folder
+
+def keep(name: str, document: object) -> None:
+    """Write figures to bench/results."""
+    folder = Path(__file__).parent / "results"
+    folder.mkdir(exist_ok=True)
+    (folder / f"{name}.json").write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
 
 
 class Report:
     """Rows of one figure a server, with the ratio of ours (the last one) to each other's."""
 
-    def __init__(self, name: str, servers: Sequence[str]) -> None:
-        self._name = name
-        self._servers = servers
-        self._rows: dict[str, object] = {
-            "machine": platform.platform(),
-            "python": platform.python_version(),
-        }
-        self._print("", *servers, *(f"/ {other}" for other in servers[:-1]))
+    def __init__(self, name: str, servers: Sequence[object], width: int = 40) -> None:
+        self._name, self._width = name, width
+        self._columns = [*map(str, servers), *(f"/ {other}" for other in servers[:-1])]
+        self._rows: dict[str, object] = {"machine": platform.platform(), "python": platform.python_version()}
+        print(" " * width, *(f"{column:>15}" for column in self._columns), flush=True)
 
     def rounds(self, name: str, rounds: Sequence[Sequence[float]]) -> None:
         """Medians of rounds, and the medians of the rounds' ratios."""
-        medians = [statistics.median(values) for values in zip(*rounds, strict=True)]
-        ratios = [
-            statistics.median(values[-1] / values[at] for values in rounds) for at in range(len(self._servers) - 1)
-        ]
-        self._add(name, medians, ratios)
+        rows = [[*one, *(one[-1] / other if other else float("inf") for other in one[:-1])] for one in rounds]
+        cells = [round(statistics.median(column), 3) for column in zip(*rows, strict=True)]
+        print(f"{name:<{self._width}}", *(f"{cell:>15,.2f}" for cell in cells), flush=True)
+        self._keep(name, dict(zip(self._columns, cells, strict=True)))
+
+    def several(self, name: str, units: Sequence[str], rounds: Sequence[Sequence[Sequence[float]]]) -> None:
+        """Rounds in which each server has a figure of each unit."""
+        for at, unit in enumerate(units):
+            self.rounds(f"{name}, {unit}", [[figures[at] for figures in one] for one in rounds])
 
     def figures(self, name: str, values: Sequence[float]) -> None:
         """One measurement a server."""
-        self._add(name, values, [values[-1] / other for other in values[:-1]])
+        self.rounds(name, [values])
 
     def note(self, name: str, value: object) -> None:
         """Something that is no comparison."""
-        self._rows[name] = value
         print(f"{name}: {value}", flush=True)
+        self._keep(name, value)
 
-    def save(self) -> None:
-        """Keep it under bench/results."""
-        path = results_folder() / f"{self._name}.json"
-        path.write_text(json.dumps(self._rows, indent=2) + "\n", encoding="utf-8")
-
-    def _add(self, name: str, values: Sequence[float], ratios: Sequence[float]) -> None:
-        others = self._servers[:-1]
-        self._rows[name] = {
-            **{s: round(v, 3) for s, v in zip(self._servers, values, strict=True)},
-            **{f"ratio to {s}": round(r, 3) for s, r in zip(others, ratios, strict=True)},
-        }
-        self._print(name, *(f"{value:,.2f}" for value in values), *(f"{r:.2f}" for r in ratios))
-
-    @staticmethod
-    def _print(name: str, *cells: str) -> None:
-        print(f"{name:<36}" + "".join(f"{cell:>16}" for cell in cells), flush=True)
+    def _keep(self, name: str, value: object) -> None:
+        self._rows[name] = value
+        keep(self._name, self._rows)

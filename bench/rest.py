@@ -1,11 +1,7 @@
-"""Three nodes with many idle shards: their processor time, and how soon they take writes after a kill.
-
-python -m bench.rest --shards 300
-"""
+"""Three nodes with many idle shards: their processor time, and how soon they take writes after a kill."""
 
 from __future__ import annotations
 
-import argparse
 import json
 import statistics
 import sys
@@ -16,11 +12,10 @@ from contextlib import ExitStack
 from itertools import count
 from typing import Any
 
-import msgspec
 import psycopg
 
-from bench.clusters import Three, three_shardforge
-from bench.servers import Running
+from bench.options import parse
+from bench.servers import Node, Running, Servers, idle_percents, started_nodes
 from shardforge.cli.remote import Remote
 from shardforge.encoding.keys import colocated_boundary, hash16_of
 from shardforge.sql.types import oids
@@ -35,14 +30,13 @@ WRITERS = 8
 Connection = psycopg.Connection[tuple[Any, ...]]
 
 
-def ask(node: Running, method: str, body: bytes = b"") -> bytes:
-    """Put a request as the command line does, without the seconds that it takes to start."""
-    return Remote(f"127.0.0.1:{node.port}").ask(method, body, ASK_SECONDS)
+def status_at(node: Node) -> dict[str, Any]:
+    return json.loads(Remote(node.address).ask("status", b"", ASK_SECONDS))
 
 
 def data_shards(node: Running) -> list[dict[str, Any]]:
     """The status of each shard but the meta shard, in key order."""
-    shards = json.loads(ask(node, "status"))["shards"]
+    shards = status_at(node)["shards"]
     return sorted((shard for shard in shards if shard["id"]), key=lambda shard: shard["start"])
 
 
@@ -69,8 +63,8 @@ def divide(node: Running, shards: int) -> None:
             splits = []
             for shard in present:
                 if inside := [key for key in boundaries if shard["start"] < key.hex() < shard["end"]]:
-                    body = msgspec.msgpack.encode((shard["id"], inside[len(inside) // 2]))
-                    splits.append(pool.submit(ask, node, "shard.split", body))
+                    body = shard["id"], inside[len(inside) // 2]
+                    splits.append(pool.submit(node.ask, "shard.split", body, ASK_SECONDS))
             errors = [split.exception() for split in splits]
             if all(errors):
                 vain_rounds += 1
@@ -90,13 +84,6 @@ def settle(node: Running) -> None:
         time.sleep(CALM_SECONDS)
 
 
-def at_rest(three: Three, seconds: float) -> list[float]:
-    """The percent of a core that each node takes."""
-    before = three.cpu_seconds()
-    time.sleep(seconds)
-    return [round(100 * (now - then) / seconds, 1) for now, then in zip(three.cpu_seconds(), before, strict=True)]
-
-
 def write_all(connection: Connection) -> float:
     """The seconds that one transaction takes to change every row."""
     began = time.monotonic()
@@ -111,18 +98,18 @@ def write_one(connection: Connection, key: int) -> float:
     return time.monotonic()
 
 
-def kill_and_write(three: Three, rows: list[int]) -> None:
+def kill_and_write(three: Servers, rows: list[int]) -> None:
     """Kill the controller. Clients of the other nodes then write to shards that it led, both old and new ones."""
-    [controller] = [node for node in json.loads(ask(three.front, "status"))["nodes"] if node["serving"]]
-    [victim] = [node for node in three.members if controller["address"].endswith(f":{node.port}")]
-    others = [node for node in three.members if node is not victim]
+    [controller] = [node for node in status_at(three[0])["nodes"] if node["serving"]]
+    [victim] = [node for node in three if controller["address"].endswith(f":{node.port}")]
+    others = [node for node in three if node is not victim]
     shards = zip(data_shards(victim), rows, strict=True)
     led = sorted((shard["id"], row) for shard, row in shards if shard["leader"] == controller["id"])
     if not led:
         sys.exit("the controller leads no data shard")
     keys = {led[writer * (len(led) - 1) // (WRITERS - 1)][1] for writer in range(WRITERS)}
     with ExitStack() as stack, ThreadPoolExecutor(WRITERS) as pool:
-        clients = [stack.enter_context(psycopg.connect(others[n % 2].dsn, autocommit=True)) for n in range(len(keys))]
+        clients = [stack.enter_context(others[n % 2].connect()) for n in range(len(keys))]
         killed = time.monotonic()
         victim.process.kill()
         waits = [done - killed for done in pool.map(write_one, clients, keys)]
@@ -131,34 +118,24 @@ def kill_and_write(three: Three, rows: list[int]) -> None:
         print(f"  then a write to all shards: {write_all(clients[0]):.2f} s", flush=True)
 
 
-def fill(three: Three, rows: list[int]) -> None:
+def fill(three: Servers, rows: list[int]) -> None:
     """Make a shard for each row, and a table with these rows."""
     began = time.monotonic()
-    divide(three.front, len(rows))
+    divide(three[0], len(rows))
     print(f"{len(rows)} shards are made in {time.monotonic() - began:.0f} s", flush=True)
-    settle(three.front)
-    with psycopg.connect(three.members[1].dsn, autocommit=True) as connection:
+    settle(three[0])
+    with three[1].connect() as connection:
         connection.execute("CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_key = 'id')")
         connection.execute("INSERT INTO t SELECT unnest(%s::int[]), 0", [rows])
         print(f"a write to all shards: {write_all(connection):.2f} s", flush=True)
 
 
 def main() -> None:
-    """Measure, and print the figures."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--shards", type=int, default=300)
-    parser.add_argument("--seconds", type=float, default=60)
-    options = parser.parse_args()
-    rows, three = rows_of(options.shards), three_shardforge()
-    try:
+    options = parse(__doc__, shards=300, seconds=60.0)
+    with started_nodes(3) as cluster:
+        rows, three = rows_of(options.shards), cluster.running
         fill(three, rows)
-        settle(three.front)
-        shares = at_rest(three, options.seconds)
+        settle(three[0])
+        shares = idle_percents(three, options.seconds)
         print(f"at rest: {sum(shares):.1f} % of a core, by node {shares}", flush=True)
         kill_and_write(three, rows)
-    finally:
-        three.stop()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,14 +1,11 @@
 """The one run from which docs/benchmarks.md has its figures. It takes about twenty minutes on two idle cores.
 
-    python -m bench.results [STEP...]
-
 The steps run in turn, and the run goes on after one has failed. It prints the machine, the commit, each step's output,
 and at the end each step's duration. The exit status is 1 if a step has failed.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import platform
 import re
@@ -20,24 +17,25 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from bench.options import parse
 from bench.servers import postgres_folder
 
 ROOT = Path(__file__).parents[1]
 STEPS = {
-    "pgbench": "bench.versus_postgres --seconds 5 --clients 8",
-    "applications": "bench.applications wagtail synapse",
-    "applications-three": "bench.applications wagtail synapse --nodes 3",
-    "scale": "bench.scale --clusters 3:1,1x4:4,8:8 --loads read,update,transfer --length 0.2",
-    "tpch": "bench.tpch --scale 0.3",
-    "tpcc": "bench.tpcc --items 20000 --customers 600 --seconds 20 --servers postgres,shardforge",
-    "routines": "bench.routines --seconds 2",
-    "queues": "bench.queues --others 20000 --jobs 50",
-    "bulk": "bench.bulk --rounds 1",
+    "pgbench": "bench pgbench --seconds 5 --clients 8",
+    "applications": "bench applications wagtail synapse",
+    "applications-three": "bench applications wagtail synapse --nodes 3",
+    "scale": "bench scale --clusters 3:1,1x4:4,8:8 --loads read,update,transfer --length 0.2",
+    "tpch": "bench tpch --scale 0.3",
+    "tpcc": "bench tpcc --items 20000 --customers 600 --seconds 20 --servers postgres,shardforge",
+    "routines": "bench routines --seconds 2",
+    "queues": "bench queues --others 20000 --jobs 50",
+    "bulk": "bench bulk --rounds 1",
     "lost-node": (
-        "tests.e2e.harnesses.chaos --nodes 5 --rounds 10"
-        " --only 'kill the controller,pause the controller,cut any,kill any node,pause any'"
+        "tests.e2e.soaks chaos rounds=10 limits= seed=1"
+        " faults=kill:controller,pause:controller,cut:any,kill:any,pause:any,split:any+kill:any"
     ),
-    "rest": "bench.rest --shards 300 --seconds 20",
+    "rest": "bench rest --shards 300 --seconds 20",
 }
 """The module of each step, with its arguments."""
 STEP_SECONDS_MAX = 600
@@ -91,22 +89,11 @@ def run(steps: Mapping[str, str], seconds_max: float = STEP_SECONDS_MAX) -> bool
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("steps", nargs="*", help=f"some of {', '.join(STEPS)}; all by default")
-    names = parser.parse_args().steps or list(STEPS)
-    if unknown := [name for name in names if name not in STEPS]:
-        parser.error(f"no such step: {', '.join(unknown)}")
-    postgres = postgres_folder()
-    if postgres is None:
-        parser.error("PostgreSQL's initdb is not on the PATH")
+    options = parse(__doc__, STEPS)
     build = _output(sys.executable, "-m", "shardforge", "version")
     if "compiled" not in build:
-        parser.error("the figures are those of the compiled build: run `make compiled`, and use .venv-compiled")
+        options.error("the figures are those of the compiled build: run `make compiled`, and use .venv-compiled")
     print(f"machine: {machine()}")
     print(f"commit: {_output('git', 'describe', '--always', '--dirty')}")
-    print(f"builds: {build}; {_output(postgres / 'postgres', '--version')}", flush=True)
-    return 0 if run({name: STEPS[name] for name in names}) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    print(f"builds: {build}; {_output(postgres_folder() / 'postgres', '--version')}", flush=True)
+    return 0 if run({name: STEPS[name] for name in options.parts}) else 1

@@ -1,7 +1,5 @@
 """PostgreSQL and ShardForge in turn: a trigger and functions in PL/pgSQL, beside the same work without them.
 
-    python -m bench.routines [--seconds 8] [--rounds 3] [--clients 8] [--mode prepared]
-
 Rates are pgbench's transactions a second, without connecting.
 """
 
@@ -49,5 +47,5 @@ SCRIPTS = {
 }
 
 
-if __name__ == "__main__":
+def main() -> None:
     compare("routines", __doc__, TABLES, SCRIPTS)

@@ -1,7 +1,5 @@
 """What a row costs on its way in and out of one ShardForge node, beside PostgreSQL within one run.
 
-    python -m bench.rows [--rows 100000] [--rounds 5] [--only TEXT]
-
 ADBC writes a table of eight columns by a binary COPY, and reads it by a binary COPY of a query. Then queries scan and
 return the rows, with a jsonb column added, and without the columnar copy. Figures are the server's processor time with
 that of its workers, as medians of the rounds; the ratio is ours to PostgreSQL's.
@@ -9,21 +7,18 @@ that of its workers, as medians of the rounds; the ratio is ours to PostgreSQL's
 
 from __future__ import annotations
 
-import argparse
 import sys
-import time
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial
-from pathlib import Path
-from statistics import median
 
-import psycopg
 import pyarrow as pa
 from adbc_driver_postgresql import dbapi
 
-from bench.bulk import rest
-from bench.servers import Running, beside_postgres, postgres_folder
+from bench.load import seconds_of
+from bench.options import parse
+from bench.report import Report
+from bench.servers import Running, at_rest, beside_postgres
 
 DOCUMENTS = """CREATE TABLE documents AS SELECT *,
   jsonb_build_object('points', id % 13, 'kind', kind, 'tags', jsonb_build_array('a', name)) AS fields FROM frame"""
@@ -54,20 +49,6 @@ def frame(rows: int) -> pa.Table:
     )
 
 
-def processor(server: Running) -> float:
-    """Seconds of processor time of the server's living processes and threads, finer than the kernel's ticks."""
-    pids = [str(server.process.pid)]
-    nanoseconds = 0
-    for pid in pids:
-        for task in Path(f"/proc/{pid}/task").glob("*"):
-            try:
-                pids += task.joinpath("children").read_text().split()
-                nanoseconds += int(task.joinpath("schedstat").read_text().split()[0])
-            except (FileNotFoundError, ProcessLookupError):
-                continue  # it ended just now
-    return nanoseconds / 1e9
-
-
 class Client:
     """Two connections to a server, which stay open so that PostgreSQL's backends live on."""
 
@@ -75,7 +56,7 @@ class Client:
         self.server = server
         self._table = table
         self._adbc = dbapi.connect(f"postgresql://{server.user}@127.0.0.1:{server.port}/shardforge")
-        self.plain = psycopg.connect(server.dsn, autocommit=True)
+        self.plain = server.connect()
         self.plain.execute("SET shardforge.columnar = off; SET max_parallel_workers_per_gather = 0")
 
     def write(self, mode: str) -> None:
@@ -106,31 +87,17 @@ class Client:
 Work = Callable[[Client], None]
 
 
-def compare(clients: list[Client], name: str, work: Work, rounds: int, before: Work | None = None) -> None:
-    """Print a line of the table."""
-    costs: list[list[tuple[float, float]]] = [[] for _ in clients]
-    for _ in range(rounds):
-        for client, own in zip(clients, costs, strict=True):
-            if before is not None:
-                before(client)
-            rest([[client.server]])
-            used, begun = processor(client.server), time.monotonic()
-            work(client)
-            own.append((processor(client.server) - used, time.monotonic() - begun))
-    shown = [f"{1000 * median(c for c, _ in own):.0f} ({1000 * median(s for _, s in own):.0f})" for own in costs]
-    ratio = median(ours[0] / theirs[0] for theirs, ours in zip(*costs, strict=True))
-    print(f"{name:<34}{shown[0]:>18}{shown[1]:>18}{ratio:>8.1f}", flush=True)
+def cost(client: Client, work: Work, before: Work | None) -> tuple[float, float]:
+    """Milliseconds of the server's processor, and by the clock."""
+    if before is not None:
+        before(client)
+    at_rest([client.server])
+    used, seconds = client.server.cpu_seconds(), seconds_of(work, client)
+    return 1000 * (client.server.cpu_seconds() - used), 1000 * seconds
 
 
 def main() -> None:
-    """Run it."""
-    parser = argparse.ArgumentParser(prog="python -m bench.rows")
-    parser.add_argument("--rows", type=int, default=100_000)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--only", default="")
-    options = parser.parse_args()
-    if postgres_folder() is None:
-        sys.exit("PostgreSQL's server programs are not installed (Debian: postgresql)")
+    options = parse(__doc__, rows=100_000, rounds=5, only="")
     table, replace = frame(options.rows), partial(Client.write, mode="replace")
     with beside_postgres() as servers:
         clients = [Client(server, table) for server in servers]
@@ -143,13 +110,10 @@ def main() -> None:
             "ADBC appends": (partial(Client.write, mode="append"), replace),
             **{name: (partial(Client.query, text=text), None) for name, text in QUERIES.items()},
         }
-        print(f"{'ms (by the clock)':<34}{'PostgreSQL':>18}{'ShardForge':>18}{'ratio':>8}")
+        report = Report("rows", servers)
         for name, (measured, before) in work.items():
             if options.only in name:
-                compare(clients, name, measured, options.rounds, before)
+                rounds = [[cost(client, measured, before) for client in clients] for _ in range(options.rounds)]
+                report.several(name, ("CPU ms", "ms"), rounds)
         for client in clients:
             client.close()
-
-
-if __name__ == "__main__":
-    main()

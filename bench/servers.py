@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import atexit
 import os
-import pwd
 import random
+import resource
 import shutil
 import socket
 import subprocess
@@ -13,15 +13,17 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import psycopg
 
+from shardforge.cli.processes import NodeProcess, ProcessCluster
+
 READY_SECONDS_MAX = 180
+REST_SECONDS_MAX = 600
 PORTS = range(12_000, 32_000, 10)
 """Below those that the kernel gives to clients. A machine's further processes take the ports behind its first one."""
 
@@ -48,23 +50,36 @@ def postgres_folder() -> Path | None:
     return Path(found).resolve().parent if found else None
 
 
-@dataclass
 class Running:
-    """A server under test."""
+    """A server under test. The end of a `with` block stops it."""
 
     name: str
     port: int
+    dsn: str
     process: subprocess.Popen[bytes]
     folder: Path
-    start_seconds: float = 0.0
-    metrics_port: int = 0
-    user: str = "shardforge"
-    environment: dict[str, str] = field(default_factory=dict)
+    user = "shardforge"
+    start_seconds = 0.0
+    metrics_port = 0
 
-    @property
-    def dsn(self) -> str:
-        """How to connect."""
-        return f"host=127.0.0.1 port={self.port} user={self.user} dbname=shardforge"
+    def __str__(self) -> str:
+        return self.name
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def connect(self, **options: Any) -> psycopg.Connection[Any]:
+        return psycopg.connect(self.dsn, autocommit=True, **options)
+
+    def execute(self, *statements: str) -> Any:
+        """Run statements, each in a transaction of its own. Return the first row of the last one, if it has rows."""
+        with self.connect() as connection, connection.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement.encode())
+            return cursor.fetchone() if cursor.description else None
 
     def resident_mb(self) -> float:
         """Proportional memory of the server and its children, in MB."""
@@ -91,23 +106,23 @@ class Running:
                 continue  # it ended just now
 
     def restart(self, how: int) -> None:
-        """End the server by a signal, and start it again on its data. It must have no settings of its own."""
+        """End the server by a signal, and start it again on its data."""
         self.process.send_signal(how)
-        self.process.wait()
-        user = {} if self.name == "ShardForge" else {"cwd": self.folder, **_as_postgres()}
-        with (self.folder / "output").open("ab") as output:
-            self.process = subprocess.Popen(self.process.args, stdout=output, stderr=output, **user)
-        _wait_ready(self)
+        self.process.communicate()
+        self.start()
 
     def stop(self) -> None:
         """Stop the server and remove its folder."""
-        self.process.terminate()
-        try:
-            self.process.wait(20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
+        if self.process is not None:
+            self.process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                self.process.wait(20)
+            with self.process:  # this closes its pipe, and waits
+                self.process.kill()
         shutil.rmtree(self.folder, ignore_errors=True)
+
+
+Servers = Sequence[Running]
 
 
 def children_of(pid: int) -> list[int]:
@@ -159,164 +174,152 @@ def peak_memory(server: Running) -> Iterator[list[float]]:
         looking.join()
 
 
-def _wait_ready(running: Running) -> None:
-    begun = time.monotonic()
-    while True:
-        try:
-            psycopg.connect(running.dsn, connect_timeout=2).close()
-        except psycopg.OperationalError:
-            if running.process.poll() is not None or time.monotonic() - begun > READY_SECONDS_MAX:
-                raise
-            time.sleep(0.02)
-        else:
-            running.start_seconds = time.monotonic() - begun
-            return
+def cpu_seconds(servers: Servers) -> float:
+    return sum(server.cpu_seconds() for server in servers)
 
 
-def start_shardforge(
-    *,
-    settings: dict[str, str] | None = None,
-    joins: list[str] | None = None,
-    metrics: bool = False,
-    program: str = "shardforge",
-) -> Running:
-    """One ShardForge node with defaults, but for `settings` (environment variables); it joins those at `joins`."""
-    folder = Path(tempfile.mkdtemp(prefix="shardforge-bench-"))
-    port = free_port()
-    metrics_port = free_port() if metrics else 0
-    command = [
-        sys.executable,
-        "-m",
-        program,
-        "start",
-        "--data-dir",
-        str(folder / "data"),
-        "--bind",
-        f"127.0.0.1:{port}",
-        *(("--metrics-port", str(metrics_port)) if metrics else ()),
-        *(word for address in joins or [] for word in ("--join", address)),
-    ]
-    with (folder / "output").open("wb") as output:
-        process = subprocess.Popen(command, stdout=output, stderr=output, env={**os.environ, **(settings or {})})
-    running = Running("ShardForge", port, process, folder, metrics_port=metrics_port)
-    _wait_ready(running)
-    return running
+def resident_mb(servers: Servers) -> float:
+    return sum(server.resident_mb() for server in servers)
+
+
+def commands_seconds() -> float:
+    """The processor time of the programs that this process has run to their end."""
+    return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+
+
+def at_rest(servers: Servers, seconds: float = 0.5, share: float = 0.06) -> float:
+    """Wait until each server takes at most a share of a core for some seconds. Return their time before those."""
+    for _ in range(int(REST_SECONDS_MAX / seconds)):
+        before = cpu_seconds(servers)
+        time.sleep(seconds)
+        if cpu_seconds(servers) - before <= seconds * share * len(servers):
+            return before
+    sys.exit("the servers do not come to rest")
+
+
+def idle_percents(servers: Servers, seconds: float) -> list[float]:
+    """The percent of a core that each server takes in the next seconds."""
+    before = {server: server.cpu_seconds() for server in servers}
+    time.sleep(seconds)
+    return [round(100 * (server.cpu_seconds() - then) / seconds, 2) for server, then in before.items()]
+
+
+def await_holds(what: str, holds: Callable[[], object], seconds: float = READY_SECONDS_MAX) -> None:
+    deadline = time.monotonic() + seconds
+    while not holds():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"{what}: not in {seconds} s")
+        time.sleep(0.05)
+
+
+class Node(Running, NodeProcess):
+    """A node of ShardForge with its defaults, but for the variables in `settings`."""
+
+    name = "ShardForge"
+
+    def __init__(
+        self, settings: dict[str, str] | None = None, metrics: bool = False, module: str = "shardforge"
+    ) -> None:
+        self.folder = Path(tempfile.mkdtemp(prefix="shardforge-bench-"))
+        super().__init__(self.folder / "data", self.folder / "output", free_port())
+        self.settings, self.module = settings or {}, module
+        if metrics:
+            self.metrics_port = free_port()
+            self.arguments = ("--metrics-port", str(self.metrics_port))
+
+    def start(self) -> float:
+        self.start_seconds = super().start()
+        return self.start_seconds
+
+
+Nodes = ProcessCluster[Node]
+
+
+def start_shardforge(**options: Any) -> Node:
+    node = Node(**options)
+    node.start()
+    return node
 
 
 @contextmanager
-def beside_postgres() -> Iterator[list[Running]]:
-    """PostgreSQL, if it is installed, and one ShardForge node."""
-    servers: list[Running] = []
-    try:
-        if postgres_folder() is not None:
-            servers.append(start_postgres())
-        servers.append(start_shardforge())
-        yield servers
-    finally:
-        for server in servers:
-            server.stop()
+def started_nodes(count: int, **options: Any) -> Iterator[Nodes]:
+    """A cluster. Its nodes are killed at the end, or each would hand its shards to one that is about to stop."""
+    with ExitStack() as folders, Nodes(lambda _: folders.enter_context(Node(**options))) as cluster:
+        for _ in range(count):
+            cluster.add()
+        if count >= 3:
+            cluster.until(lambda status: all(len(one["voters"]) >= 3 and one["leader"] for one in status["shards"]))
+        yield cluster
 
 
-def _as_postgres() -> dict[str, Any]:
-    """PostgreSQL refuses to run as root: become its own user where we are root."""
-    if os.geteuid() != 0:
-        return {}
-    account = pwd.getpwnam("postgres")
-    return {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
+class Postgres(Running):
+    """A server of PostgreSQL, whose data directory one of its programs makes."""
+
+    def __init__(self, name: str, making: str, programs: Path | None = None) -> None:
+        self.name, self.port, self._programs = name, free_port(), programs or postgres_folder()
+        self.dsn = f"host=127.0.0.1 port={self.port} user=shardforge dbname=shardforge"
+        self.folder = Path(tempfile.mkdtemp(prefix="postgres-bench-"))
+        self._account: dict[str, Any] = {}
+        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
+            self._account = {"user": "postgres", "group": "postgres", "extra_groups": []}
+            shutil.chown(self.folder, "postgres", "postgres")
+        if self._launch(*making.split(), "-Ushardforge").wait():
+            raise RuntimeError((self.folder / "output").read_text())
+        (self.folder / "output").unlink()  # it becomes the server's log
+
+    def _launch(self, program: str, *words: str) -> subprocess.Popen[bytes]:
+        line = [self._programs / program, "-D", self.folder / "data", *words]
+        with (self.folder / "output").open("ab") as output:
+            return subprocess.Popen(line, stdout=output, stderr=output, cwd=self.folder, **self._account)
+
+    def start(self) -> None:
+        begun, where = time.monotonic(), (f"-p{self.port}", f"-k{self.folder}", "-h127.0.0.1")
+        self.process = self._launch("postgres", *where, f"--cluster_name={self.name}")
+        await_holds("PostgreSQL's start", self._answers)
+        self.start_seconds = time.monotonic() - begun
+
+    def _answers(self) -> bool:
+        if self.process.poll() is not None:
+            raise RuntimeError((self.folder / "output").read_text())
+        return psycopg.pq.PGconn.ping(f"{self.dsn} dbname=postgres".encode()) == psycopg.pq.Ping.OK
 
 
-def _postgres_program(name: str, programs: Path | None = None) -> Path:
-    programs = programs or postgres_folder()
-    assert programs is not None, "checked by the caller"
-    return programs / name
-
-
-def _postgres_folder_made() -> Path:
-    folder = Path(tempfile.mkdtemp(prefix="postgres-bench-"))
-    if _as_postgres():
-        shutil.chown(folder, "postgres", "postgres")
-    return folder
-
-
-def _launch_postgres(name: str, folder: Path, programs: Path | None = None) -> Running:
-    """The server over `folder`/data."""
-    port = free_port()
-    command = [
-        _postgres_program("postgres", programs),
-        "-D",
-        folder / "data",
-        "-p",
-        str(port),
-        "-k",
-        folder,
-        "-c",
-        "listen_addresses=127.0.0.1",
-        "-c",
-        f"cluster_name={name}",
-    ]
-    with (folder / "output").open("wb") as output:
-        process = subprocess.Popen(command, stdout=output, stderr=output, cwd=folder, **_as_postgres())
-    return Running(name, port, process, folder)
-
-
-def start_postgres(*settings: str, programs: Path | None = None) -> Running:
-    """One PostgreSQL with its defaults (fsync on), but for `name=value`, and a database and role called shardforge."""
-    folder = _postgres_folder_made()
-    initdb = [
-        _postgres_program("initdb", programs),
-        "-D",
-        folder / "data",
-        "-U",
-        "shardforge",
-        "-A",
-        "trust",
-        "--locale=C",
-        "--encoding=UTF8",
-    ]
-    subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, cwd=folder, **_as_postgres())
-    with (folder / "data" / "postgresql.conf").open("a", encoding="utf-8") as configuration:
+def start_postgres(*settings: str, programs: Path | None = None) -> Postgres:
+    """One PostgreSQL with its defaults, but for `name=value`, and a database and role called shardforge."""
+    server = Postgres("PostgreSQL", "initdb -Atrust --locale=C --encoding=UTF8", programs)
+    with (server.folder / "data" / "postgresql.conf").open("a", encoding="utf-8") as configuration:
         configuration.writelines(f"{setting}\n" for setting in settings)
-    running = _launch_postgres("PostgreSQL", folder, programs)
-    with psycopg.connect(_template(running), autocommit=True) as connection:
+    server.start()
+    with server.connect(dbname="postgres") as connection:
         connection.execute("CREATE DATABASE shardforge")
-    _wait_ready(running)
-    return running
+    return server
 
 
-def start_standby(primary: Running, name: str) -> Running:
-    """A standby of `primary` that calls itself `name` to it."""
-    folder = _postgres_folder_made()
-    backup = [
-        _postgres_program("pg_basebackup"),
-        "-D",
-        folder / "data",
-        "-R",
-        "-X",
-        "stream",
-        "-c",
-        "fast",
-        "-h",
-        "127.0.0.1",
-        "-p",
-        str(primary.port),
-        "-U",
-        "shardforge",
-    ]
-    subprocess.run(backup, check=True, stdout=subprocess.DEVNULL, cwd=folder, **_as_postgres())
-    running = _launch_postgres(name, folder)
-    _wait_ready(running)
-    return running
+@contextmanager
+def started_postgres(count: int, *settings: str) -> Iterator[Servers]:
+    """A primary and its standbys. Commits wait for any one of those."""
+    with start_postgres(*settings) as primary, ExitStack() as stack:
+        standbys = [Postgres(f"s{n}", f"pg_basebackup -R -cfast -h127.0.0.1 -p{primary.port}") for n in range(1, count)]
+        for standby in standbys:
+            standby.start()
+            stack.enter_context(standby)
+        if standbys:
+            primary.execute("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'", "SELECT pg_reload_conf()")
+            quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+            await_holds("synchronous standbys", lambda: primary.execute(quorum) == (len(standbys),))
+        yield [primary, *standbys]
 
 
-def _template(running: Running) -> str:
-    dsn = f"host=127.0.0.1 port={running.port} user=shardforge dbname=postgres"
-    begun = time.monotonic()
-    while True:
-        try:
-            psycopg.connect(dsn, connect_timeout=2).close()
-        except psycopg.OperationalError:
-            if running.process.poll() is not None or time.monotonic() - begun > READY_SECONDS_MAX:
-                raise
-            time.sleep(0.02)
-        else:
-            return dsn
+@contextmanager
+def both_sides(count: int, **options: Any) -> Iterator[list[Servers]]:
+    """This many servers of PostgreSQL, if it is installed, and of ShardForge."""
+    with ExitStack() as stack:
+        theirs = [stack.enter_context(started_postgres(count))] if postgres_folder() else []
+        yield [*theirs, stack.enter_context(started_nodes(count, **options)).running]
+
+
+@contextmanager
+def beside_postgres(**options: Any) -> Iterator[list[Running]]:
+    """PostgreSQL, if it is installed, and one ShardForge node."""
+    with both_sides(1, **options) as sides:
+        yield [server for (server,) in sides]

@@ -1,7 +1,5 @@
 """What several shards cost, and DDL: transactions over two shards, CREATE TABLE, an index built beside writers.
 
-    python -m bench.shards [--seconds 15] [--rounds 3] [--clients 8] [--rows 1000000] [--tables 30]
-
 Two rows of one shard and two rows of two shards are updated in one transaction, on one node and on three. Then, on
 three nodes and on PostgreSQL with two synchronous standbys: the median of CREATE TABLE, and a CREATE INDEX
 CONCURRENTLY of a large table while clients write to it, after which the index is compared with the table.
@@ -9,19 +7,18 @@ CONCURRENTLY of a large table while clients write to it, after which the index i
 
 from __future__ import annotations
 
-import argparse
 import statistics
-import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 
-from bench.clusters import three_postgres, three_shardforge
-from bench.load import script_rate
+from bench.load import script_rate, seconds_of
+from bench.options import Options, parse
 from bench.report import Report
-from bench.servers import Running, postgres_folder, start_shardforge
+from bench.servers import Running, postgres_folder, start_shardforge, started_nodes, started_postgres
 
 KEYS = 60_000
 NEAR, FAR = KEYS // 6, KEYS - KEYS // 6
@@ -31,41 +28,22 @@ BATCH = 50_000
 
 
 def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=int, default=15)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--clients", type=int, default=8)
-    parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--tables", type=int, default=30)
-    options = parser.parse_args()
+    options = parse(__doc__, seconds=15, rounds=3, clients=8, rows=1_000_000, tables=30)
     report = Report("shards", ["one shard", "two shards"])
-    one = start_shardforge()
-    try:
+    with start_shardforge() as one:
         _across("one node", one, options, report)
-    finally:
-        one.stop()
-    three = three_shardforge()
-    try:
-        _across("three nodes", three.front, options, report)
-        _ddl(three.front, options, report)
-    finally:
-        three.stop()
-    if postgres_folder() is None:
-        print("PostgreSQL's server programs are not installed: left out")
-    else:
-        peer = three_postgres()
-        try:
-            _ddl(peer.front, options, report)
-        finally:
-            peer.stop()
-    report.save()
+    with started_nodes(3) as cluster:
+        _across("three nodes", cluster.nodes[1], options, report)
+        _ddl(cluster.nodes[1], options, report)
+    if postgres_folder():
+        with started_postgres(3) as (primary, *_):
+            _ddl(primary, options, report)
 
 
 # ---- transactions over two shards ----------------------------------------------------------------
 
 
-def _across(where: str, node: Running, options: argparse.Namespace, report: Report) -> None:
+def _across(where: str, node: Running, options: Options, report: Report) -> None:
     _divided_table(node)
     rounds = [
         [script_rate(node, _two_updates(apart), options.clients, options.seconds, "prepared") for apart in (NEAR, FAR)]
@@ -76,22 +54,11 @@ def _across(where: str, node: Running, options: argparse.Namespace, report: Repo
 
 def _divided_table(node: Running) -> None:
     """A table in key order, the halves of which are two shards."""
-    with psycopg.connect(node.dsn, autocommit=True) as connection:
+    with node.connect() as connection:
         connection.execute("CREATE TABLE bench_pairs (id int PRIMARY KEY, n int) WITH (sharding = 'range')")
         connection.execute(f"INSERT INTO bench_pairs SELECT i, 0 FROM generate_series(1, {KEYS}) i")
         before = connection.execute("SHOW SHARDS FROM TABLE bench_pairs").fetchall()
-        command = [
-            sys.executable,
-            "-m",
-            "shardforge",
-            "shard",
-            "split",
-            "--shard",
-            str(before[0][0]),
-            "--host",
-            f"127.0.0.1:{node.port}",
-        ]
-        subprocess.run(command, check=True, capture_output=True)
+        node.ask("shard.split", (before[0][0], b""), 120)
         after = connection.execute("SHOW SHARDS FROM TABLE bench_pairs").fetchall()
     if len(after) != len(before) + 1:
         sys.exit(f"the table is in {len(after)} shards")
@@ -108,52 +75,27 @@ def _two_updates(apart: int) -> str:
 # ---- DDL -----------------------------------------------------------------------------------------
 
 
-class Writers:
-    """Clients that insert, update and delete rows of the large table until they are stopped."""
-
-    def __init__(self, server: Running, rows: int) -> None:
-        self.statements = 0
-        self.slowest = 0.0
-        self.failures: list[str] = []
-        self._server, self._rows = server, rows
-        self._over = threading.Event()
-        self._threads = [threading.Thread(target=self._run, args=(number,)) for number in range(WRITERS)]
-        for thread in self._threads:
-            thread.start()
-
-    def _run(self, number: int) -> None:
-        key = self._rows + number
-        with psycopg.connect(self._server.dsn, autocommit=True) as connection:
-            while not self._over.is_set():
-                key += WRITERS
-                for sql in (
-                    f"INSERT INTO bench_large VALUES ({key}, {key % 1000})",
-                    f"UPDATE bench_large SET n = n + 1 WHERE id = {key % self._rows}",
-                    f"DELETE FROM bench_large WHERE id = {(key * 7) % self._rows}",
-                ):
-                    begun = time.monotonic()
-                    try:
-                        connection.execute(sql)
-                    except psycopg.Error as error:
-                        self.failures.append(str(error))
-                    self.slowest = max(self.slowest, time.monotonic() - begun)
-                    self.statements += 1
-
-    def stop(self) -> None:
-        """Stop and wait."""
-        self._over.set()
-        for thread in self._threads:
-            thread.join()
+def _write(server: Running, rows: int, over: threading.Event, number: int) -> list[tuple[float, bool]]:
+    """Change rows of the large table until it is over. Return each statement's seconds, and whether it has failed."""
+    key, found = rows + number, []
+    with server.connect() as connection:
+        while not over.is_set():
+            key += WRITERS
+            for sql in (
+                f"INSERT INTO bench_large VALUES ({key}, {key % 1000})",
+                f"UPDATE bench_large SET n = n + 1 WHERE id = {key % rows}",
+                f"DELETE FROM bench_large WHERE id = {(key * 7) % rows}",
+            ):
+                begun, result = time.monotonic(), connection.pgconn.exec_(sql.encode())
+                found.append((time.monotonic() - begun, bool(result.error_message)))
+    return found
 
 
-def _ddl(server: Running, options: argparse.Namespace, report: Report) -> None:
+def _ddl(server: Running, options: Options, report: Report) -> None:
     name = server.name
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
-        times = []
-        for number in range(options.tables):
-            begun = time.monotonic()
-            connection.execute(f"CREATE TABLE bench_t{number} (id int PRIMARY KEY, a text, b int)")
-            times.append(1000 * (time.monotonic() - begun))
+    with server.connect() as connection:
+        making = "CREATE TABLE bench_t{} (id int PRIMARY KEY, a text, b int)"
+        times = [1000 * seconds_of(connection.execute, making.format(number)) for number in range(options.tables)]
         median = round(statistics.median(times), 1)
         report.note(f"{name}: CREATE TABLE, median and slowest, ms", [median, round(max(times), 1)])
         connection.execute("CREATE TABLE bench_large (id bigint PRIMARY KEY, n int)")
@@ -163,18 +105,17 @@ def _ddl(server: Running, options: argparse.Namespace, report: Report) -> None:
             with connection.cursor() as cursor, cursor.copy("COPY bench_large FROM STDIN") as copy:
                 copy.write("".join(f"{row}\t{row % 1000}\n" for row in rows))
         report.note(f"{name}: COPY of {options.rows} rows in parts, s", round(time.monotonic() - begun, 1))
-        writers = Writers(server, options.rows)
-        try:
-            begun = time.monotonic()
-            connection.execute("CREATE INDEX CONCURRENTLY bench_large_n ON bench_large (n)")
-            seconds = time.monotonic() - begun
-        finally:
-            writers.stop()
+        over = threading.Event()
+        with ThreadPoolExecutor(WRITERS) as pool:
+            writers = [pool.submit(_write, server, options.rows, over, number) for number in range(WRITERS)]
+            try:
+                seconds = seconds_of(connection.execute, "CREATE INDEX CONCURRENTLY bench_large_n ON bench_large (n)")
+            finally:
+                over.set()
+        beside = [one for writer in writers for one in writer.result()]
+        felt = [len(beside), round(max(beside, default=[0])[0], 2), sum(failed for _, failed in beside)]
         report.note(f"{name}: CREATE INDEX CONCURRENTLY beside {WRITERS} writers, s", round(seconds, 1))
-        report.note(
-            f"{name}: statements beside it, slowest in s, failures",
-            [writers.statements, round(writers.slowest, 2), len(writers.failures)],
-        )
+        report.note(f"{name}: statements beside it, slowest in s, failures", felt)
         report.note(f"{name}: values whose count by index and table differ", _differences(connection))
 
 
@@ -187,7 +128,3 @@ def _differences(connection: psycopg.Connection[tuple[int]]) -> int:
         (found,) = connection.execute("SELECT count(*) FROM bench_large WHERE n = %s", (n,)).fetchone() or (0,)
         wrong += found != by_table.get(n, 0)
     return wrong
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """What one node does with much data, many waiters, and many versions of a row.
 
-    python -m bench.size [load] [copy] [waiters] [versions] [--scale 300]
-
 load:     `pgbench -i` with default settings beside a writer of another table, then the node at rest
 copy:     the same for a COPY of 375 MB of wide rows into a table that has a row, with shards of 64 MB
 waiters:  the processor time of a transaction when 10, 100 or 1,000 clients want one row
@@ -10,23 +8,20 @@ versions: a table's size, and a scan of it, as one row gets ever more versions
 
 from __future__ import annotations
 
-import argparse
 import os
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
-import psycopg
-
-from bench.bulk import rest
-from bench.clusters import status_of
 from bench.load import loaded, pgbench
+from bench.options import Options, parse
 from bench.report import Report
-from bench.servers import Running, peak_memory, start_shardforge
+from bench.servers import Running, at_rest, idle_percents, peak_memory, start_shardforge
+from shardforge.cli.cluster import ask_status
 
 MB = 1 << 20
 WRITER_PAUSE_SECONDS = 0.1
@@ -35,20 +30,10 @@ WIDE_ROWS, WIDE_BYTES = 130_000, 3000
 WAITING_TRANSACTIONS = 3000
 
 
-@contextmanager
-def node(**settings: str) -> Iterator[Running]:
-    """A node with defaults, but for these environment variables."""
-    server = start_shardforge(settings=settings)
-    try:
-        yield server
-    finally:
-        server.stop()
-
-
 def waits_of_a_writer(server: Running, over: threading.Event) -> list[float]:
     """Update one row ten times a second until it is over. Returns the seconds that each update took."""
     waits = []
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
+    with server.connect() as connection:
         while not over.wait(WRITER_PAUSE_SECONDS):
             begun = time.monotonic()
             connection.execute("UPDATE other SET v = v + 1 WHERE id = 1")
@@ -68,8 +53,7 @@ def disk_mb(folder: Path) -> float:
 
 def beside_a_writer(name: str, server: Running, work: Callable[[], object], report: Report) -> None:
     """Measure a load with the splits that follow it, and then the node at rest."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
-        connection.execute("CREATE TABLE other (id int PRIMARY KEY, v int); INSERT INTO other VALUES (1, 0)")
+    server.execute("CREATE TABLE other (id int PRIMARY KEY, v int); INSERT INTO other VALUES (1, 0)")
     over, begun = threading.Event(), time.monotonic()
     with ThreadPoolExecutor(1) as pool, peak_memory(server) as memory:
         writer = pool.submit(waits_of_a_writer, server, over)
@@ -86,10 +70,8 @@ def beside_a_writer(name: str, server: Running, work: Callable[[], object], repo
     report.figures(f"{name}, median wait, ms", [1000 * waits[len(waits) // 2]])
     report.note(f"{name}, longest waits of {len(waits)}, ms", [round(1000 * wait) for wait in waits[:-6:-1]])
     report.figures(f"{name}, most memory, MB", [max(memory)])
-    rest([[server]])
-    before = server.cpu_seconds()
-    time.sleep(REST_SECONDS)
-    report.figures(f"{name}, at rest, % of a core", [100 * (server.cpu_seconds() - before) / REST_SECONDS])
+    at_rest([server])
+    report.figures(f"{name}, at rest, % of a core", idle_percents([server], REST_SECONDS))
     report.figures(f"{name}, at rest, memory, MB", [server.resident_mb()])
     report.figures(f"{name}, at rest, disk, MB", [disk_mb(server.folder)])
     report.note(f"{name}, shards, MB", [round(size / MB) for size in shard_sizes(server)])
@@ -97,7 +79,7 @@ def beside_a_writer(name: str, server: Running, work: Callable[[], object], repo
 
 def shard_sizes(server: Running) -> list[int]:
     """The bytes of each shard."""
-    return [shard["bytes"] for shard in status_of(server)["shards"]]
+    return [shard["bytes"] for shard in ask_status(server.address)["shards"]]
 
 
 def settle(server: Running) -> None:
@@ -107,32 +89,31 @@ def settle(server: Running) -> None:
         time.sleep(REST_SECONDS)
 
 
-def load(report: Report, options: argparse.Namespace) -> None:
+def load(report: Report, options: Options) -> None:
     """Many narrow rows, and their keys."""
-    with node() as server:
+    with start_shardforge() as server:
         beside_a_writer("load", server, lambda: loaded(server, options.scale), report)
 
 
-def copy(report: Report, _options: argparse.Namespace) -> None:
+def copy(report: Report, _options: Options) -> None:
     """Wide rows that compress little, and fill several shards."""
 
     def send(server: Running) -> None:
         rng = random.Random(1)
-        with psycopg.connect(server.dsn, autocommit=True) as connection:
+        with server.connect() as connection:
             connection.execute("CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t VALUES (0, '')")
             with connection.cursor().copy("COPY t FROM STDIN") as stream:
                 for number in range(1, WIDE_ROWS + 1):
                     stream.write(f"{number}\t{rng.randbytes(WIDE_BYTES // 2).hex()}\n")
 
-    with node(SHARDFORGE_SHARDING_MAX_SHARD_SIZE="64MB") as server:
+    with start_shardforge(settings={"SHARDFORGE_SHARDING_MAX_SHARD_SIZE": "64MB"}) as server:
         beside_a_writer("copy", server, lambda: send(server), report)
 
 
-def waiters(report: Report, _options: argparse.Namespace) -> None:
+def waiters(report: Report, _options: Options) -> None:
     """The same transactions from ever more clients. Their connections count too."""
-    with node(SHARDFORGE_SQL_MAX_CONNECTIONS="1100") as server:
-        with psycopg.connect(server.dsn, autocommit=True) as connection:
-            connection.execute("CREATE TABLE c (id int PRIMARY KEY, v int); INSERT INTO c VALUES (1, 0)")
+    with start_shardforge(settings={"SHARDFORGE_SQL_MAX_CONNECTIONS": "1100"}) as server:
+        server.execute("CREATE TABLE c (id int PRIMARY KEY, v int); INSERT INTO c VALUES (1, 0)")
         script = server.folder / "hot.sql"
         script.write_text("BEGIN;\nUPDATE c SET v = v + 1 WHERE id = 1;\nCOMMIT;\n", encoding="ascii")
         for clients in (10, 100, 1000):
@@ -143,13 +124,9 @@ def waiters(report: Report, _options: argparse.Namespace) -> None:
             )
 
 
-def versions(report: Report, _options: argparse.Namespace) -> None:
+def versions(report: Report, _options: Options) -> None:
     """One row of a thousand is updated under an old snapshot."""
-    with (
-        node() as server,
-        psycopg.connect(server.dsn, autocommit=True) as writer,
-        psycopg.connect(server.dsn, autocommit=True) as reader,
-    ):
+    with start_shardforge() as server, server.connect() as writer, server.connect() as reader:
         writer.execute("CREATE TABLE c (id int PRIMARY KEY, v int); INSERT INTO c SELECT generate_series(1, 1000), 0")
         reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM c")
         made = 0
@@ -167,18 +144,7 @@ PARTS = {part.__name__: part for part in (load, copy, waiters, versions)}
 
 
 def main() -> None:
-    """Measure the parts that are named, or all."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", default=list(PARTS))
-    parser.add_argument("--scale", type=int, default=300)
-    options = parser.parse_args()
-    if unknown := set(options.parts) - PARTS.keys():
-        parser.error(f"there is no part {min(unknown)}")
+    options = parse(__doc__, PARTS, scale=300)
     report = Report("size", ["ShardForge"])
     for name in options.parts:
         PARTS[name](report, options)
-    report.save()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """PostgreSQL and ShardForge in turn: the short statements that applications send most.
 
-    python -m bench.statements [--seconds 8] [--rounds 3] [--clients 8] [--mode prepared]
-
 Rates are pgbench's transactions a second, without connecting.
 """
 
@@ -37,5 +35,5 @@ SCRIPTS = {
 }
 
 
-if __name__ == "__main__":
+def main() -> None:
     compare("statements", __doc__, TABLES, SCRIPTS)

@@ -1,22 +1,21 @@
 """Three nodes at rest, then under full load: processor time, memory, and whether an election came without a fault.
 
-    python -m bench.steady [--seconds 600] [--clients 32] [--idle 60]
-
 A node that is only busy must not cost an election: each node's metrics are read before, between and after, and the
 terms of all shards. Ends with 1 when one came, or when the cluster at rest takes more than it may.
 """
 
 from __future__ import annotations
 
-import argparse
 import re
 import sys
 import time
 from urllib.request import urlopen
 
-from bench.clusters import Three, status_of, three_shardforge
 from bench.load import loaded, rate
+from bench.options import parse
 from bench.report import Report
+from bench.servers import Servers, idle_percents, resident_mb, started_nodes
+from shardforge.cli.cluster import ask_status
 
 SLICE_SECONDS = 30
 SETTLE_SECONDS = 2
@@ -29,33 +28,22 @@ _SAMPLE = re.compile(rf"^shardforge_({'|'.join(_COUNTED)}) ([0-9.e+]+)$", re.MUL
 
 
 def main() -> None:
-    """Measure, print, and judge."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=int, default=600)
-    parser.add_argument("--clients", type=int, default=32)
-    parser.add_argument("--idle", type=int, default=60)
-    options = parser.parse_args()
+    options = parse(__doc__, seconds=600, clients=32, idle=60)
     report = Report("steady", ["ShardForge"])
-    three = three_shardforge(metrics=True)
-    try:
-        faults = [*_at_rest(three, options.idle, report)]
-        faults += _under_load(three, options.seconds, options.clients, report)
-    finally:
-        three.stop()
+    with started_nodes(3, metrics=True) as cluster:
+        faults = _at_rest(cluster.running, options.idle, report)
+        faults += _under_load(cluster.running, options.seconds, options.clients, report)
     report.note("failures", faults)
-    report.save()
     sys.exit("; ".join(faults) or None)
 
 
-def _at_rest(three: Three, seconds: int, report: Report) -> list[str]:
+def _at_rest(three: Servers, seconds: int, report: Report) -> list[str]:
     """What is too much."""
     time.sleep(SETTLE_SECONDS)
-    before = three.cpu_seconds()
-    time.sleep(seconds)
-    shares = [100 * (after - begun) / seconds for begun, after in zip(before, three.cpu_seconds(), strict=True)]
-    share, memory = sum(shares), three.resident_mb()
+    shares = idle_percents(three, seconds)
+    share, memory = sum(shares), resident_mb(three)
     report.figures("at rest, % of a core", [share])
-    report.note("at rest, % of a core, by node", [round(each, 2) for each in shares])
+    report.note("at rest, % of a core, by node", shares)
     report.figures("at rest, MB", [memory])
     faults = []
     if share > IDLE_PERCENT_MAX:
@@ -65,32 +53,32 @@ def _at_rest(three: Three, seconds: int, report: Report) -> list[str]:
     return faults
 
 
-def elections(three: Three) -> dict[str, float]:
+def elections(three: Servers) -> dict[str, float]:
     """What the nodes count of elections, added up, and the sum of all terms."""
     found = dict.fromkeys(_COUNTED, 0.0)
-    for node in three.members:
+    for node in three:
         with urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics", timeout=10) as answer:
             for name, value in _SAMPLE.findall(answer.read().decode()):
                 found[name] += float(value)
-    found["terms"] = sum(shard["term"] for shard in status_of(three.front)["shards"])
+    found["terms"] = sum(shard["term"] for shard in ask_status(three[0].address)["shards"])
     return found
 
 
-def _under_load(three: Three, seconds: int, clients: int, report: Report) -> list[str]:
+def _under_load(three: Servers, seconds: int, clients: int, report: Report) -> list[str]:
     """Which elections there were."""
-    loaded(three.front, SCALE)
+    loaded(three[0], SCALE)
     before = elections(three)
     left = seconds
     rates = []
     while left > 0:
         part = min(SLICE_SECONDS, left)
-        rates.append(rate(three.front, "simple-update", clients, part, "prepared"))
+        rates.append(rate(three[0], "simple-update", clients, part, "prepared"))
         left -= part
         print(f"{seconds - left:5} s: {rates[-1]:,.0f} tx/s", flush=True)
     after = elections(three)
     report.rounds(f"simple-update, {clients} clients, tx/s", [[each] for each in rates])
     report.note("slowest and fastest of the slices, tx/s", [min(rates), max(rates)])
-    report.figures("memory after, MB", [three.resident_mb()])
+    report.figures("memory after, MB", [resident_mb(three)])
     report.note("counted before the load", before)
     report.note(f"counted after {seconds} s", after)
     return [
@@ -98,7 +86,3 @@ def _under_load(three: Three, seconds: int, clients: int, report: Report) -> lis
         for name, count in after.items()
         if count != before[name]
     ]
-
-
-if __name__ == "__main__":
-    main()

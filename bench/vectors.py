@@ -1,14 +1,11 @@
 """The nearest vectors on one node, beside PostgreSQL with pgvector, and how many of the true ones each finds.
 
-    python -m bench.vectors [--rows 100000] [--dimensions 384] [--queries 200]
-
 The vectors have length 1 and lie in clusters of different sizes, with most of their variance in few directions, as
 embeddings do. numpy computes the true neighbours, and is the peer where the PostgreSQL on the PATH has no pgvector.
 """
 
 from __future__ import annotations
 
-import argparse
 import struct
 import time
 from collections.abc import Sequence
@@ -17,6 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import psycopg
 
+from bench.options import parse
 from bench.report import Report
 from bench.servers import Running, beside_postgres
 
@@ -103,14 +101,13 @@ def compare(servers: Sequence[Running], vectors: Any, queries: Any) -> None:
     """Measure and print."""
     peers = [] if len(servers) > 1 else ["numpy"]
     report = Report("vectors", [*peers, *(server.name for server in servers)])
-    both = [(server, psycopg.connect(server.dsn, autocommit=True)) for server in servers]
+    both = [(server, server.connect()) for server in servers]
 
     def measure(name: str, step: int, count: int) -> None:
         truth, peer = true_neighbours(vectors, queries[:count], step)
         where = "" if step == 1 else "WHERE tenant = 0"
         found = [peer for _ in peers] + [asked(*one, where, queries[:count], truth) for one in both]
-        for label, values in zip(("CPU ms", "ms", "% found"), zip(*found, strict=True), strict=True):
-            report.figures(f"{name}, {label}", values)
+        report.several(name, ("CPU ms", "ms", "% found"), [found])
 
     for _, connection in both:
         load(connection, vectors)
@@ -124,22 +121,12 @@ def compare(servers: Sequence[Running], vectors: Any, queries: Any) -> None:
             report.figures(label, values)
     measure("hnsw", 1, len(queries))
     measure(f"hnsw, one of {TENANTS} tenants", TENANTS, len(queries))
-    report.save()
     for _, connection in both:
         connection.close()
 
 
 def main() -> None:
-    """Start the servers, and compare them."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", type=int, default=100_000)
-    parser.add_argument("--dimensions", type=int, default=384)
-    parser.add_argument("--queries", type=int, default=200)
-    options = parser.parse_args()
+    options = parse(__doc__, rows=100_000, dimensions=384, queries=200)
     made = embeddings(options.rows + options.queries, options.dimensions)
     with beside_postgres() as servers:
         compare([server for server in servers if has_vector(server)], made[: options.rows], made[options.rows :])
-
-
-if __name__ == "__main__":
-    main()

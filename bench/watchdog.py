@@ -1,6 +1,6 @@
 """A node that notes the long turns of its event loop, for `bench.pauses --stacks`.
 
-    WATCHDOG=turns.txt python -m bench.watchdog start --data-dir ...
+    python -m bench.watchdog start --data-dir FOLDER/data          writes FOLDER/turns
 
 For each turn of more than 20 ms of processor time, a line: the milliseconds, those of them that the garbage collector
 and the kernel took, and where the main thread was most of the time. A timer of the loop tells when a turn is over, and
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import resource
 import sys
 import threading
@@ -81,5 +80,5 @@ class Watchdog:
 if __name__ == "__main__":
     from shardforge.__main__ import main
 
-    Watchdog(Path(os.environ["WATCHDOG"])).install()
+    Watchdog(Path(sys.argv[sys.argv.index("--data-dir") + 1]).with_name("turns")).install()
     main()

@@ -1,14 +1,11 @@
 """The processor time of changes of many rows, and of sysbench's `oltp_read_write`, beside PostgreSQL.
 
-    python -m bench.writes [--rounds 3] [--statements 8] [--no-sysbench]
-
 Each statement has other rows than those before it, as an application's have, and commits by itself. The table has a
 primary key, a unique uuid, one more index and a foreign key. Figures are microseconds for a row or a transaction.
 """
 
 from __future__ import annotations
 
-import argparse
 import shutil
 import subprocess
 import uuid
@@ -17,10 +14,9 @@ from itertools import islice
 from random import Random
 from typing import Any, NamedTuple
 
-import psycopg
-
+from bench.options import Options, parse
 from bench.report import Report
-from bench.servers import Running, beside_postgres
+from bench.servers import Running, Servers, beside_postgres
 
 ROWS = 1000
 TRANSACTIONS = 1000
@@ -97,7 +93,7 @@ WORKS = (
 
 def microseconds_a_row(server: Running, statements: Sequence[Statement]) -> float:
     """Run the statements in a session that has read the tables' definitions."""
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
+    with server.connect() as connection:
         connection.execute("SELECT FROM item, account LIMIT 0")
         before = server.cpu_seconds()
         for text, parameters in statements:
@@ -105,7 +101,7 @@ def microseconds_a_row(server: Running, statements: Sequence[Statement]) -> floa
         return (server.cpu_seconds() - before) * 1e6 / (len(statements) * ROWS)
 
 
-def sysbench(server: Running, command: str, test: str = "oltp_read_write") -> float:
+def sysbench(server: Running, command: str, test: str) -> float:
     """Run a command of a test with one client; microseconds for each transaction."""
     options = f"""--db-driver=pgsql --pgsql-host=127.0.0.1 --pgsql-port={server.port} --pgsql-user={server.user}
         --pgsql-db=shardforge --table-size=10000 --events={TRANSACTIONS} --time=120 --rand-seed=1"""
@@ -114,20 +110,22 @@ def sysbench(server: Running, command: str, test: str = "oltp_read_write") -> fl
     return (server.cpu_seconds() - before) * 1e6 / TRANSACTIONS
 
 
-def main() -> None:
-    """Measure each work on both servers in turn."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--statements", type=int, default=8, help="in a round; 25 at most in all rounds")
-    parser.add_argument("--no-sysbench", action="store_true")
-    options = parser.parse_args()
-    if options.rounds * options.statements > 25:
-        parser.error("the rows of the works would overlap")
-    with beside_postgres() as servers:
-        report = Report("writes", [server.name for server in servers])
+def compare_sysbench(test: str, servers: Servers, options: Options, report: Report) -> None:
+    if not options.no_sysbench and shutil.which("sysbench"):
         for server in servers:
-            with psycopg.connect(server.dsn) as connection:
-                connection.execute(TABLES)
+            sysbench(server, "prepare", test)
+        rounds = [[sysbench(server, "run", test) for server in servers] for _ in range(options.rounds)]
+        report.rounds(f"sysbench {test}", rounds)
+
+
+def main() -> None:
+    options = parse(__doc__, rounds=3, statements=(8, "in a round; 25 at most in all rounds"), no_sysbench=False)
+    if options.rounds * options.statements > 25:
+        options.error("the rows of the works would overlap")
+    with beside_postgres() as servers:
+        report = Report("writes", servers)
+        for server in servers:
+            server.execute(TABLES)
         for work in WORKS:
             starts = iter(range(work.first, work.first + 25 * ROWS, ROWS))
             rounds = []
@@ -135,13 +133,4 @@ def main() -> None:
                 statements = [work.statement(range(at, at + ROWS)) for at in islice(starts, options.statements)]
                 rounds.append([microseconds_a_row(server, statements) for server in servers])
             report.rounds(work.name, rounds)
-        if not options.no_sysbench and shutil.which("sysbench"):
-            for server in servers:
-                sysbench(server, "prepare")
-            rounds = [[sysbench(server, "run") for server in servers] for _ in range(options.rounds)]
-            report.rounds("sysbench oltp_read_write", rounds)
-        report.save()
-
-
-if __name__ == "__main__":
-    main()
+        compare_sysbench("oltp_read_write", servers, options, report)

@@ -1,7 +1,5 @@
 """The longest turn of every function and of every type's input and output, when one argument has 1 MB.
 
-    python -m bench.yields [--megabytes 1] [--seconds 2] [--shown 25] [--only WORD,WORD]
-
 Each is called in this process, once for each argument and each kind of large value. A turn is the processor time
 between two yields (`shardforge.scheduler.yielding`), and freeing the result counts. Turns of more than `--shown` ms
 are printed, with the yield that ended them. A call that has had `--seconds` is given up, as a client would cancel it.
@@ -9,7 +7,6 @@ are printed, with the yield that ended them. A call that has had `--seconds` is 
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import gc
 import sys
@@ -21,6 +18,7 @@ from pathlib import Path
 from time import thread_time
 from typing import Any, TypeVar
 
+from bench.options import Options, parse
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
@@ -259,7 +257,7 @@ class Cases:
         return call
 
 
-def measure(cases: Cases, options: argparse.Namespace) -> None:
+def measure(cases: Cases, options: Options) -> None:
     """Print the calls with long turns."""
     count, worst = 0, 0.0
     for title, prepared in cases:
@@ -278,7 +276,7 @@ def measure(cases: Cases, options: argparse.Namespace) -> None:
     print(f"{count} calls; the longest turn took {worst * 1e3:.0f} ms")
 
 
-async def in_a_session(folder: str, options: argparse.Namespace) -> None:
+async def in_a_session(folder: str, options: Options) -> None:
     """Measure on a node of its own."""
     config = Config()
     cluster = replace(config.cluster, bind_address="127.0.0.1:0", data_directory=folder)
@@ -296,18 +294,10 @@ async def in_a_session(folder: str, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--megabytes", type=int, default=1)
-    parser.add_argument("--seconds", type=float, default=2)
-    parser.add_argument("--shown", type=float, default=25)
-    parser.add_argument("--only", default="", help="words in the names of calls, separated by commas")
-    options = parser.parse_args()
+    options = parse(
+        __doc__, megabytes=1, seconds=2.0, shown=25.0, only=("", "words in the names of calls, separated by commas")
+    )
     if COMPILED:
-        parser.error("it needs the plain build: the pacer of the compiled one cannot be replaced")
+        options.error("it needs the plain build: the pacer of the compiled one cannot be replaced")
     with tempfile.TemporaryDirectory(prefix="shardforge-yields-") as folder:
         asyncio.run(in_a_session(folder, options))
-
-
-if __name__ == "__main__":
-    main()

@@ -13,12 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
-import psycopg
-
 from bench.applications.answers import Answer
 from bench.applications.base import Application
-from bench.clusters import three_postgres, three_shardforge
-from bench.servers import Running, start_postgres, start_shardforge
+from bench.servers import Running, cpu_seconds, started_nodes, started_postgres
 
 SIDES = ("postgresql", "shardforge")
 COUNTERS = ("plans_made", "planning_seconds")
@@ -68,17 +65,9 @@ def _metrics(server: Running) -> str:
 
 def _start(side: str, nodes: int, stack: ExitStack) -> list[Running]:
     """The servers of a side, which end with `stack`."""
-    if nodes == 1:
-        server = start_postgres("jit=off") if side == "postgresql" else start_shardforge(metrics=True)
-        stack.callback(server.stop)
-        return [server]
-    three = three_postgres("jit=off") if side == "postgresql" else three_shardforge(metrics=True)
-    stack.callback(three.stop)
-    return three.members
-
-
-def _cpu_seconds(servers: list[Running]) -> float:
-    return sum(server.cpu_seconds() for server in servers)
+    if side == "postgresql":
+        return stack.enter_context(started_postgres(nodes, "jit=off"))
+    return stack.enter_context(started_nodes(nodes, metrics=True)).running
 
 
 def _cost_at_rest(servers: list[Running]) -> float:
@@ -86,9 +75,9 @@ def _cost_at_rest(servers: list[Running]) -> float:
     time.sleep(1)
     costs = []
     for _ in range(REST_SECONDS):
-        before, began = _cpu_seconds(servers), time.monotonic()
+        before, began = cpu_seconds(servers), time.monotonic()
         time.sleep(1)
-        costs.append((_cpu_seconds(servers) - before) / (time.monotonic() - began))
+        costs.append((cpu_seconds(servers) - before) / (time.monotonic() - began))
     return sorted(costs)[1]
 
 
@@ -98,7 +87,7 @@ def measure(kind: type[Application], side: str, nodes: int) -> Run:
     with ExitStack() as stack:
         servers = _start(side, nodes, stack)
         front = servers[0] if side == "postgresql" else servers[-1]
-        with psycopg.connect(front.dsn, autocommit=True) as connection:
+        with front.connect() as connection:
             connection.execute(
                 f"CREATE DATABASE app TEMPLATE template0 ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE '{kind.ctype}'"
             )
@@ -108,10 +97,10 @@ def measure(kind: type[Application], side: str, nodes: int) -> Run:
         def phase(name: str) -> Iterator[None]:
             print(f"{kind.__name__} on {side} (pid {front.process.pid}, port {front.port}): {name}", file=sys.stderr)
             before = _metrics(front)  # reading them costs the node time, so it is done outside the measured span
-            had, began = _cpu_seconds(servers), time.monotonic()
+            had, began = cpu_seconds(servers), time.monotonic()
             yield
             time.sleep(QUIET_SECONDS)
-            cpu, wall = _cpu_seconds(servers) - had, time.monotonic() - began
+            cpu, wall = cpu_seconds(servers) - had, time.monotonic() - began
             after = _metrics(front)
             run.phases[name] = Phase(cpu, wall, {counter: growth(counter, before, after) for counter in COUNTERS})
 

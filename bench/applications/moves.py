@@ -1,7 +1,5 @@
 """Whole applications move from PostgreSQL to three nodes while they write, and back, by the commands of the manual.
 
-    python -m bench.applications.moves [--postgres FOLDER] [wagtail] [synapse] [prefect] [dagster]
-
 The source has the locale en_US.UTF-8, which the system must have; Synapse demands C. Only the port changes in the
 application's settings. The exit status is 1 if a command fails, if the rehearsal of the application's log finds
 anything, or if the application's sorted lists differ across a switch.
@@ -9,8 +7,6 @@ anything, or if the application's sorted lists differ across a switch.
 
 from __future__ import annotations
 
-import argparse
-import signal
 import subprocess
 import sys
 import tempfile
@@ -21,13 +17,11 @@ from contextlib import ExitStack, contextmanager
 from itertools import count, islice
 from pathlib import Path
 
-import psycopg
-
-from bench.applications.__main__ import APPLICATIONS
 from bench.applications.answers import Answer, differences
 from bench.applications.base import COMMAND_SECONDS_MAX, Application
-from bench.clusters import three_shardforge
-from bench.servers import Running, postgres_folder, start_postgres
+from bench.applications.main import APPLICATIONS
+from bench.options import parse
+from bench.servers import Running, postgres_folder, start_postgres, started_nodes
 
 ROUNDS_BESIDE_THE_MOVE = 15
 SETTINGS = ("wal_level=logical", "jit=off", "log_statement=all", "log_line_prefix='%m [%p] %q%u@%d '")
@@ -39,13 +33,10 @@ class RoundTrip:
     def __init__(self, kind: type[Application], programs: Path, stack: ExitStack) -> None:
         self.faults: list[str] = []
         self._programs = programs
-        self._source = start_postgres(*SETTINGS, programs=programs)
-        stack.callback(self._source.stop)
-        self._cluster = three_shardforge()
-        stack.callback(self._cluster.stop)
+        self._source = stack.enter_context(start_postgres(*SETTINGS, programs=programs))
+        self._cluster = stack.enter_context(started_nodes(3))
         locale = "C" if kind.ctype == "C" else "en_US.UTF-8"
-        with psycopg.connect(self._source.dsn, autocommit=True) as connection:
-            connection.execute(f"CREATE DATABASE app TEMPLATE template0 LOCALE '{locale}'")
+        self._source.execute(f"CREATE DATABASE app TEMPLATE template0 LOCALE '{locale}'")
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="applications-")))
         self._application = kind(home, self._source.port)
         self._rounds = count()
@@ -61,7 +52,7 @@ class RoundTrip:
             if self._migrate("--rehearse", str(self._source.folder / "output")).returncode:
                 self.faults.append("the rehearsal has findings")
         self._migrate("--finish", "--reverse").check_returncode()
-        with self._served_by(self._cluster.members[-1]):
+        with self._served_by(self._cluster.running[-1]):
             self._application.round(next(self._rounds))
         self._migrate("--back").check_returncode()
         with self._served_by(self._source):
@@ -92,7 +83,7 @@ class RoundTrip:
         return [self._application.comparable(answer) for answer in self._application.answers]
 
     def _migrate(self, *options: str) -> subprocess.CompletedProcess[bytes]:
-        hosts = ",".join(f"127.0.0.1:{node.port}" for node in reversed(self._cluster.members))
+        hosts = ",".join(node.address for node in reversed(self._cluster.running))
         command = [sys.executable, "-m", "shardforge", "migrate", f"{self._source.dsn} dbname=app", "--host", hosts]
         command += ["--pg-dump", str(self._programs / "pg_dump")]
         print("$ shardforge migrate", *options, flush=True)
@@ -103,24 +94,15 @@ class RoundTrip:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("applications", nargs="*", help=f"some of {', '.join(APPLICATIONS)}; all by default")
-    parser.add_argument("--postgres", type=Path, default=postgres_folder(), help="the folder of PostgreSQL's programs")
-    options = parser.parse_args()
-    if unknown := [name for name in options.applications if name not in APPLICATIONS]:
-        parser.error(f"no such application: {', '.join(unknown)}")
-    if options.postgres is None:
-        parser.error("PostgreSQL's initdb is not on the PATH")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))  # so that the servers are stopped too
+    options = parse(__doc__, APPLICATIONS, postgres=(Path, "the folder of PostgreSQL's programs"))
+    programs = options.postgres or postgres_folder()
+    if programs is None:
+        options.error("PostgreSQL's initdb is not on the PATH")
     noticed = False
-    for name in options.applications or APPLICATIONS:
+    for name in options.parts:
         with ExitStack() as stack:
-            trip = RoundTrip(APPLICATIONS[name], options.postgres, stack)
+            trip = RoundTrip(APPLICATIONS[name], programs, stack)
             trip.run()
         print(*trip.faults, f"{name} has moved and gone back, with {len(trip.faults)} faults", sep="\n", flush=True)
         noticed |= bool(trip.faults)
     return int(noticed)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,7 +1,5 @@
 """django-tenants with a schema for each customer, on three nodes of 2 GB each.
 
-    python -m bench.applications.tenants [--tenants 1000] [--requests 600]
-
 It makes the tenants as the library does, by running all migrations in each new schema. It compares the nodes' processor
 time for a request among ten tenants and among all. Then it migrates all tenants beside requests, and prints the nodes'
 memory after each quarter of them. The exit status is 1 if a request fails or costs too much, or if memory keeps rising.
@@ -9,25 +7,22 @@ memory after each quarter of them. The exit status is 1 if a request fails or co
 
 from __future__ import annotations
 
-import argparse
 import http.client
 import json
 import os
 import random
 import subprocess
-import sys
 import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
 from pathlib import Path
 
 from bench.applications.base import REQUEST_SECONDS_MAX, call, installed
-from bench.clusters import Three, await_holds, three_shardforge
-from bench.servers import free_port, start_shardforge
+from bench.options import parse
+from bench.servers import Servers, await_holds, cpu_seconds, free_port, started_nodes
 
 PINS = ("django-tenants==4.0.1", "django==5.2.20", "psycopg[binary]==3.3.11", "gunicorn==23.0.0")
 FEW = 10
@@ -177,14 +172,14 @@ class Site:
                 raise RuntimeError("the migration has failed")
 
 
-def request_ms(cluster: Three, site: Site, requests: int) -> float:
+def request_ms(cluster: Servers, site: Site, requests: int) -> float:
     """The nodes' processor time for one request. As many requests come before, which are not counted."""
     for _ in range(requests):
         site.buy()
-    before = sum(cluster.cpu_seconds())
+    before = cpu_seconds(cluster)
     for _ in range(requests):
         site.buy()
-    return (sum(cluster.cpu_seconds()) - before) / requests * 1000
+    return (cpu_seconds(cluster) - before) / requests * 1000
 
 
 def buy_until(site: Site, over: threading.Event) -> list[float]:
@@ -197,16 +192,16 @@ def buy_until(site: Site, over: threading.Event) -> list[float]:
     return seconds
 
 
-def migrate_beside_requests(cluster: Three, site: Site, tenants: int) -> list[float]:
+def migrate_beside_requests(cluster: Servers, site: Site, tenants: int) -> list[float]:
     """Return the memory of the largest node after each quarter of the tenants."""
-    over, memory, before = threading.Event(), list[float](), sum(cluster.cpu_seconds())
+    over, memory, before = threading.Event(), list[float](), cpu_seconds(cluster)
     with ThreadPoolExecutor(1) as pool:
         requests = pool.submit(buy_until, site, over)
         try:
             for done in site.migrate():
                 if done * 4 >= tenants * (len(memory) + 1):
-                    memory.append(max(member.anonymous_mb() for member in cluster.members))
-                    spent = sum(cluster.cpu_seconds()) - before
+                    memory.append(max(member.anonymous_mb() for member in cluster))
+                    spent = cpu_seconds(cluster) - before
                     print(f"{done} tenants migrated in {spent:.1f} s; the largest node has {memory[-1]:.0f} MB")
         finally:
             over.set()
@@ -215,28 +210,19 @@ def migrate_beside_requests(cluster: Three, site: Site, tenants: int) -> list[fl
 
 
 def main() -> int:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--tenants", type=int, default=1000)
-    parser.add_argument("--requests", type=int, default=600, help="for each figure")
-    options = parser.parse_args()
+    options = parse(__doc__, tenants=1000, requests=(600, "for each figure"))
     if options.tenants <= FEW or options.requests < 1:
-        parser.error(f"it takes more than {FEW} tenants, and at least one request")
+        options.error(f"it takes more than {FEW} tenants, and at least one request")
     with ExitStack() as stack:
-        cluster = three_shardforge(start=partial(start_shardforge, settings={"SHARDFORGE_CLUSTER_MEMORY": "2GB"}))
-        stack.callback(cluster.stop)
-        site = Site(Path(stack.enter_context(tempfile.TemporaryDirectory())), cluster.members[-1].port)
+        cluster = stack.enter_context(started_nodes(3, settings={"SHARDFORGE_CLUSTER_MEMORY": "2GB"})).running
+        site = Site(Path(stack.enter_context(tempfile.TemporaryDirectory())), cluster[-1].port)
         stack.enter_context(site.serving())
         costs = []
         for first, end in ((0, FEW), (FEW, options.tenants)):
-            before = sum(cluster.cpu_seconds())
+            before = cpu_seconds(cluster)
             site.add_tenants(first, end)
-            making = (sum(cluster.cpu_seconds()) - before) / (end - first)
+            making = (cpu_seconds(cluster) - before) / (end - first)
             costs.append(request_ms(cluster, site, options.requests))
             print(f"{end} tenants: {making:.2f} s to make one, {costs[-1]:.1f} ms for a request", flush=True)
         *_, third, last = migrate_beside_requests(cluster, site, options.tenants)
     return int(costs[1] > COST_MAX * costs[0] or last > GROWTH_MAX * third)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import re
-import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-import msgspec
-import psycopg
-
+from bench.load import pgbench, processed
 from bench.scale.shapes import Shape
-from bench.servers import Running, start_shardforge
-from shardforge.cli.cluster import ask_status
-from shardforge.cli.remote import Remote
+from bench.servers import Node, Nodes, started_nodes
+from shardforge.cli.processes import data_shards
 from shardforge.errors import DatabaseError
 
 CLIENTS_OF_A_PROCESS = 32
@@ -55,19 +50,16 @@ class Cluster:
     """The machines of one cluster. Each gets the same number of clients, as behind a load balancer."""
 
     shape: Shape
-    machines: list[Running] = field(default_factory=list)
+    nodes: Nodes
 
-    def add_machine(self) -> None:
-        """Start one more."""
-        settings = _SETTINGS | {"SHARDFORGE_CLUSTER_PROCESSES": str(self.shape.processes)}
-        settings |= _SPREAD_BY_HAND if self.shape.shards else {}
-        joins = [f"127.0.0.1:{first.port}" for first in self.machines[:1]]
-        self.machines.append(start_shardforge(settings=settings, joins=joins))
+    @property
+    def machines(self) -> list[Node]:
+        return self.nodes.running
 
     def split(self) -> None:
         """Split the largest shards until there are as many as the shape has."""
         for _ in range(LOOKS_MAX):
-            shards = sorted(_of_rows(self._status()), key=lambda shard: -shard["bytes"])
+            shards = sorted(data_shards(self.nodes.status()), key=lambda shard: -shard["bytes"])
             if len(shards) >= self.shape.shards:
                 return
             for shard in shards[: self.shape.shards - len(shards)]:
@@ -77,7 +69,7 @@ class Cluster:
     def spread(self) -> None:
         """Start the other machines, and wait until replicas and leaders are spread. The controller may have fewer."""
         with ThreadPoolExecutor(self.shape.machines) as pool:  # at once, so that fewer replicas move twice
-            list(pool.map(lambda _: self.add_machine(), range(self.shape.machines - 1)))
+            list(pool.map(lambda _: self.nodes.add(), range(self.shape.machines - 1)))
         self.settle()
         for _ in range(UNEVEN_LOOKS):
             if all(max(counts) - min(counts[1:] or counts) <= 1 for counts in self.places()):
@@ -87,18 +79,15 @@ class Cluster:
 
     def places(self) -> tuple[list[int], list[int]]:
         """How many shards of rows each node holds, and how many it leads."""
-        status = self._status()
-        held = Counter(node for shard in _of_rows(status) for node in shard["voters"])
-        led = Counter(shard["leader"] for shard in _of_rows(status))
+        status = self.nodes.status()
+        held = Counter(node for shard in data_shards(status) for node in shard["voters"])
+        led = Counter(shard["leader"] for shard in data_shards(status))
         return [held[node["id"]] for node in status["nodes"]], [led[node["id"]] for node in status["nodes"]]
-
-    def _status(self) -> dict[str, Any]:
-        return ask_status(f"127.0.0.1:{self.machines[0].port}")
 
     def _ask(self, method: str, argument: object) -> None:
         for _ in range(LOOKS_MAX):
             try:
-                Remote(f"127.0.0.1:{self.machines[0].port}").ask(method, msgspec.msgpack.encode(argument), SECONDS_MAX)
+                self.machines[0].ask(method, argument, SECONDS_MAX)
                 return
             except DatabaseError as error:  # a shard that is busy refuses
                 refusal = error
@@ -109,7 +98,7 @@ class Cluster:
         """Wait until all processes run, and the shards are replicated and stay where they are."""
         before, processes = None, self.shape.machines * self.shape.processes
         for _ in range(LOOKS_MAX):
-            status = self._status()
+            status = self.nodes.status()
             places = [(shard["id"], shard["leader"], shard["voters"], shard["learners"]) for shard in status["shards"]]
             whole = sum(node["alive"] for node in status["nodes"]) == processes
             if processes == 1 or (places == before and whole and not status["under_replicated_shards"]):
@@ -120,7 +109,7 @@ class Cluster:
 
     def read_rows(self, schema: Path) -> None:
         """Read every row by its key. A lone node has the loaded rows in its cache, and a moved shard has not."""
-        with psycopg.connect(self.machines[0].dsn, autocommit=True) as connection:
+        with self.machines[0].connect() as connection:
             for table, key in _KEYS[schema.stem].items():
                 keys = connection.execute(f"SELECT {', '.join(key)} FROM {table}").fetchall()
                 condition = " AND ".join(f"{column} = %s" for column in key)
@@ -138,18 +127,9 @@ class Cluster:
 
     def _pgbench(self, script: Path, *limit: str) -> int:
         clients = CLIENTS_OF_A_PROCESS * self.shape.processes
-        command = ["pgbench", "-n", "-M", "prepared", "-c", str(clients), *limit, "-f", str(script)]
-
-        def load(machine: Running) -> int:
-            done = subprocess.run(
-                [*command, machine.dsn], capture_output=True, text=True, check=False, timeout=SECONDS_MAX
-            )
-            if done.returncode or "failed transactions: 0 " not in done.stdout:
-                sys.exit(f"{script.name}: {done.stderr[-400:] or done.stdout[-400:]}")
-            return int(re.findall(r"actually processed: (\d+)", done.stdout)[0])
-
+        words = ["-n", "-M", "prepared", "-c", str(clients), *limit, "-f", str(script)]
         with ThreadPoolExecutor(len(self.machines)) as pool:
-            return sum(pool.map(load, self.machines))
+            return sum(pool.map(lambda machine: processed(pgbench(machine, *words)), self.machines))
 
     def cost(self, script: Path, transactions: int) -> Cost:
         """Run transactions, and count the processor time of each process."""
@@ -162,24 +142,13 @@ class Cluster:
         return {pid: spent for machine in self.machines for pid, spent in machine.cpu_seconds_by_pid().items()}
 
 
-def _of_rows(status: dict[str, Any]) -> list[dict[str, Any]]:
-    return [shard for shard in status["shards"] if shard["id"]]
-
-
 @contextmanager
 def started(shape: Shape, schema: Path) -> Iterator[Cluster]:
     """A cluster with the tables and rows of a script."""
-    cluster = Cluster(shape)
-    try:
-        cluster.add_machine()
-        with psycopg.connect(cluster.machines[0].dsn, autocommit=True) as connection:
-            for statement in schema.read_bytes().split(b";\n"):
-                connection.execute(statement)
+    settings = _SETTINGS | {"SHARDFORGE_CLUSTER_PROCESSES": str(shape.processes)}
+    with started_nodes(1, settings=settings | (_SPREAD_BY_HAND if shape.shards else {})) as nodes:
+        cluster = Cluster(shape, nodes)
+        cluster.machines[0].execute(*schema.read_text().split(";\n"))
         cluster.split()
         cluster.spread()
         yield cluster
-    finally:
-        for machine in cluster.machines:
-            machine.process.kill()  # a node that stops would hand its shards to one that is about to
-        for machine in cluster.machines:
-            machine.stop()

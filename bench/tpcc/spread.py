@@ -6,9 +6,8 @@ import asyncio
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from bench.clusters import await_holds
 from bench.servers import Running
 from shardforge.cli.cluster import ask_status
 
@@ -34,15 +33,6 @@ class Spread(NamedTuple):
         ]
 
 
-def all_serving(machines: Sequence[Running], processes: int) -> None:
-    """Wait until every process of the machines answers. Clients that came earlier would stay with the first ones."""
-
-    def whole() -> bool:
-        return sum(node["alive"] for node in _status(machines)["nodes"]) == len(machines) * processes
-
-    await_holds("all processes answer", whole)
-
-
 async def last_minute(machines: Sequence[Running], seconds: float) -> Spread:
     """Let the seconds of a run pass, and measure the last of them."""
     began_us, last = time.time_ns() // 1000, min(seconds, LAST_SECONDS)
@@ -50,7 +40,7 @@ async def last_minute(machines: Sequence[Running], seconds: float) -> Spread:
     before = await asyncio.to_thread(_cpu_seconds, machines)
     await asyncio.sleep(last)
     after = await asyncio.to_thread(_cpu_seconds, machines)
-    status = await asyncio.to_thread(_status, machines)
+    status = await asyncio.to_thread(ask_status, machines[0].address)
     used = {name: after[name] - before.get(name, 0.0) for name in sorted(after)}
     shards = [
         f"shard {shard['id']}: led by node {shard['leader']}, {shard['load']:.0f} requests a second"
@@ -75,7 +65,3 @@ def _cpu_seconds(machines: Sequence[Running]) -> dict[str, float]:
 
 def _name_of(pid: int) -> str:
     return Path(f"/proc/{pid}/comm").read_text(encoding="ascii").strip()
-
-
-def _status(machines: Sequence[Running]) -> dict[str, Any]:
-    return ask_status(f"127.0.0.1:{machines[0].port}")

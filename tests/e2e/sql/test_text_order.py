@@ -31,15 +31,12 @@ def node() -> Iterator[Running]:
 @pytest.fixture(scope="module")
 def english(node: Running) -> Iterator[tuple[str, str]]:
     """The connection strings of PostgreSQL and ShardForge."""
-    postgres = start_postgres()
-    try:
+    with start_postgres() as postgres:
         try:
             theirs = database_with("en_US.UTF-8", postgres.dsn)
         except psycopg.errors.WrongObjectType:
             pytest.skip("the system lacks the locale en_US.UTF-8")
         yield theirs, database_with("en_US.UTF-8", node.dsn)
-    finally:
-        postgres.stop()
 
 
 def test_texts_in_ten_scripts_sort_as_in_postgresql(node: Running, english: tuple[str, str]) -> None:

@@ -6,8 +6,8 @@ from uuid import UUID
 
 import pytest
 
-from bench.applications.__main__ import figures
 from bench.applications.answers import Answer, differences, masked
+from bench.applications.main import figures
 from bench.applications.measuring import Phase, Run, growth
 from bench.applications.synapse import Synapse
 from bench.applications.wagtail import Wagtail

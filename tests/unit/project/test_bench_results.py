@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-import shlex
+import sys
 
 import pytest
 
 from bench import results
+from bench.__main__ import BENCHMARKS, main
+from tests.e2e.soaks.rows import soaks_of
 from tests.paths import ROOT
 
 
@@ -21,10 +23,18 @@ def test_a_step_that_takes_too_long_is_ended() -> None:
     assert results.run_step("timeit -n 1 -s 'import time' 'time.sleep(50)'", 0.1) == "took too long"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", sorted(BENCHMARKS.keys() - {"entries"}))
+def test_a_benchmark_has_the_options_that_steps_give_it(name: str, capsys, monkeypatch) -> None:
+    monkeypatch.setattr(sys, "argv", [])
+    with pytest.raises(SystemExit, match="0"):
+        main(name, "--help")
+    given = " ".join(step for step in results.STEPS.values() if step.startswith(f"bench {name} "))
+    assert set(re.findall(r"--\S+", given)) <= set(capsys.readouterr().out.split())
+
+
 @pytest.mark.parametrize("name", results.STEPS)
-def test_a_step_has_options_that_its_module_knows_and_the_page_names_it(name: str) -> None:
-    module, *arguments = shlex.split(results.STEPS[name])
-    path = ROOT.joinpath(*module.split("."))
-    source = (path / "__main__.py" if path.is_dir() else path.with_suffix(".py")).read_text(encoding="utf-8")
-    assert [word for word in arguments if word.startswith("--") and word not in source] == []
+def test_a_step_exists_and_the_page_names_it(name: str) -> None:
+    module, *words = results.STEPS[name].split()
+    assert words[0] in BENCHMARKS if module == "bench" else soaks_of(*words)
     assert f"`{name}`" in (ROOT / "docs" / "benchmarks.md").read_text(encoding="utf-8")

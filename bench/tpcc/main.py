@@ -1,9 +1,5 @@
 """TPC-C on ShardForge (one node, three nodes) and PostgreSQL (alone, with two synchronous standbys), in one run.
 
-    python -m bench.tpcc [--warehouses 2] [--items 100000] [--customers 3000] [--seconds 60] [--terminals 16]
-                         [--thinking] [--isolation read_committed] [--servers postgres,shardforge,...] [--dsn URL]
-                         [--no-shard-keys] [--processes 1]
-
 Each server is loaded, warmed up, measured, and asked for the twelve consistency conditions, one after the other, all
 other servers stopped. Without `--thinking` the terminals never pause, which the specification does not allow of a
 published result: figures are for comparison only. `--dsn` measures a server that runs already, and has no such tables.
@@ -14,32 +10,26 @@ Of machines with several `--processes` it prints each one's share of the process
 
 from __future__ import annotations
 
-import argparse
 import asyncio
-import json
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
-from functools import partial
 from random import Random
 
 import asyncpg
+import uvloop
 
-from bench.clusters import three_postgres, three_shardforge
-from bench.load import results_folder
-from bench.servers import Running, postgres_folder, start_postgres, start_shardforge
+from bench.options import Options, parse
+from bench.report import keep
+from bench.servers import Running, cpu_seconds, postgres_folder, started_nodes, started_postgres
 from bench.tpcc.consistency import broken_conditions
 from bench.tpcc.loading import load
 from bench.tpcc.results import KINDS, Results
 from bench.tpcc.schema import Connection, Scale
-from bench.tpcc.spread import Spread, all_serving, last_minute
+from bench.tpcc.spread import Spread, last_minute
 from bench.tpcc.terminals import TERMINALS_A_WAREHOUSE, Load, run
-
-try:
-    from uvloop import new_event_loop
-except ImportError:
-    from asyncio import new_event_loop
 
 SERVERS = ("postgres", "shardforge", "postgres-sync", "shardforge-three")
 PEER_OF = {"shardforge": "postgres", "shardforge-three": "postgres-sync"}
@@ -90,7 +80,6 @@ class Measured:
 
 
 def main() -> None:
-    """Run the comparison and print ratios."""
     options = _options()
     scale = Scale(options.warehouses, options.items, options.customers)
     terminals = options.terminals or scale.warehouses * TERMINALS_A_WAREHOUSE
@@ -98,7 +87,7 @@ def main() -> None:
     setup = Setup(options.foreign_keys, not options.no_shard_keys, options.processes)
     measured: dict[str, Measured] = {}
     if options.dsn:
-        measured["server"] = _measure(options.dsn, [], scale, load_, setup)
+        measured["server"] = uvloop.run(_measured(options.dsn, [], scale, load_, setup))
         _print("server", measured["server"])
     else:
         for name in options.servers.split(","):
@@ -110,72 +99,52 @@ def main() -> None:
     _print_ratios(measured)
     document = {"scale": str(scale), "load": str(load_), "setup": str(setup)}
     document |= {name: found.figures() for name, found in measured.items()}
-    path = results_folder() / "tpcc.json"
-    path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
+    keep("tpcc", document)
     if any(found.broken or found.results.errors for found in measured.values()):
         sys.exit("a condition is broken, or there were errors")
 
 
-def _options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        prog="bench.tpcc", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+def _options() -> Options:
+    return parse(
+        __doc__,
+        warehouses=2,
+        items=100_000,
+        customers=(3_000, "a district"),
+        seconds=60.0,
+        warmup=5.0,
+        terminals=(0, "default: ten a warehouse"),
+        thinking=(False, "keying and thinking times"),
+        isolation=["read_committed", "repeatable_read", "serializable"],
+        foreign_keys=(False, "have the server check references"),
+        no_shard_keys=(False, "make the tables as for PostgreSQL"),
+        processes=(1, "of each ShardForge machine"),
+        servers=",".join(SERVERS),
+        dsn=("", "postgresql://user@host:port/database"),
+        seed=1,
     )
-    parser.add_argument("--warehouses", type=int, default=2)
-    parser.add_argument("--items", type=int, default=100_000)
-    parser.add_argument("--customers", type=int, default=3_000, help="a district")
-    parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--warmup", type=float, default=5)
-    parser.add_argument("--terminals", type=int, default=0, help="default: ten a warehouse")
-    parser.add_argument("--thinking", action="store_true", help="keying and thinking times")
-    parser.add_argument(
-        "--isolation",
-        default="read_committed",
-        choices=("read_committed", "repeatable_read", "serializable"),
-    )
-    parser.add_argument("--foreign-keys", action="store_true", help="have the server check references")
-    parser.add_argument("--no-shard-keys", action="store_true", help="make the tables as for PostgreSQL")
-    parser.add_argument("--processes", type=int, default=1, help="of each ShardForge machine")
-    parser.add_argument("--servers", default=",".join(SERVERS))
-    parser.add_argument("--dsn", help="postgresql://user@host:port/database")
-    parser.add_argument("--seed", type=int, default=1)
-    return parser.parse_args()
 
 
 def _on(name: str, scale: Scale, load_: Load, setup: Setup) -> Measured:
     """Start a server, or several, measure, and stop."""
-    start = partial(start_shardforge, settings={"SHARDFORGE_CLUSTER_PROCESSES": str(setup.processes)})
-    if name in ("postgres", "shardforge"):
-        alone = start_postgres() if name == "postgres" else start()
-        try:
-            return _measure(_url(alone), [alone], scale, load_, setup)
-        finally:
-            alone.stop()
-    three = three_postgres() if name == "postgres-sync" else three_shardforge(start=start)
-    try:
-        return _measure(_url(three.front), three.members, scale, load_, setup)
-    finally:
-        three.stop()
-
-
-def _url(server: Running) -> str:
-    return f"postgresql://{server.user}@127.0.0.1:{server.port}/shardforge"
-
-
-def _measure(url: str, members: Sequence[Running], scale: Scale, load_: Load, setup: Setup) -> Measured:
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_measured(url, members, scale, load_, setup))
+    count = 1 if name in ("postgres", "shardforge") else 3
+    with ExitStack() as stack:
+        if name.startswith("postgres"):
+            members = stack.enter_context(started_postgres(count))
+        else:
+            settings = {"SHARDFORGE_CLUSTER_PROCESSES": str(setup.processes)}
+            cluster = stack.enter_context(started_nodes(count, settings=settings))
+            # Clients that came earlier would stay with the first processes.
+            cluster.until(lambda status: sum(node["alive"] for node in status["nodes"]) == count * setup.processes)
+            members = cluster.running
+        url = f"postgresql://shardforge@127.0.0.1:{members[0].port}/shardforge"
+        return uvloop.run(_measured(url, members, scale, load_, setup))
 
 
 async def _measured(url: str, members: Sequence[Running], scale: Scale, load_: Load, setup: Setup) -> Measured:
     async def connect() -> Connection:
         return await asyncpg.connect(url)
 
-    def cpu_seconds() -> float:
-        return sum(member.cpu_seconds() for member in members)
-
     spreads = setup.processes > 1 and any(member.name == "ShardForge" for member in members)
-    if spreads:
-        await asyncio.to_thread(all_serving, members, setup.processes)
     connection = await connect()
     begun = time.monotonic()
     constant = await load(
@@ -187,9 +156,9 @@ async def _measured(url: str, members: Sequence[Running], scale: Scale, load_: L
         sys.exit(f"the rows that were loaded are not right: {loaded_broken}")
     running = asyncio.create_task(run(connect, scale, load_, constant))
     await asyncio.sleep(load_.warmup_seconds)
-    before = await asyncio.to_thread(cpu_seconds)
+    before = await asyncio.to_thread(cpu_seconds, members)
     spread = await (last_minute(members, load_.seconds) if spreads else asyncio.sleep(load_.seconds))
-    used = await asyncio.to_thread(cpu_seconds) - before
+    used = await asyncio.to_thread(cpu_seconds, members) - before
     results = await running
     broken = await broken_conditions(connection, scale)
     await connection.close()
@@ -223,7 +192,3 @@ def _print_ratios(measured: dict[str, Measured]) -> None:
             if theirs.results.percentile_ms(kind)
         ]
         print(f"{name} / {peer}: {', '.join(ratios)}")
-
-
-if __name__ == "__main__":
-    main()

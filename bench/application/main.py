@@ -1,29 +1,24 @@
 """An application's queries on one node and on PostgreSQL: processor time, and whether the answers are equal.
 
-    python -m bench.application [--scale 1] [--visits 8] [--only REGEX]
-
 Every query runs with literals, and then prepared with bound parameters. PostgreSQL is vacuumed and analyzed after the
 load; ShardForge is left to itself. The exit status is 1 if an answer differs.
 """
 
 from __future__ import annotations
 
-import argparse
 import re
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import closing
 from statistics import geometric_mean
 
-import psycopg
-
 from bench.application.comparison import QUERIES, Visits, load, measure
 from bench.application.data import Data
 from bench.application.parameters import visit
 from bench.metered import MeteredSession
+from bench.options import parse
 from bench.report import Report
-from bench.servers import Running, beside_postgres, postgres_folder
+from bench.servers import Running, beside_postgres
 
 
 def compare(servers: Sequence[Running], names: Sequence[str], visits: Visits, *, bound: bool) -> list[str]:
@@ -31,7 +26,7 @@ def compare(servers: Sequence[Running], names: Sequence[str], visits: Visits, *,
     postgres, node = servers
     mode = "bound" if bound else "literals"
     print(f"\nMilliseconds of processor time, {mode}")
-    report = Report(f"application-{mode}", [server.name for server in servers])
+    report = Report(f"application-{mode}", servers)
     ratios, different = {}, []
     with (
         closing(MeteredSession(postgres.dsn, None, bound=bound)) as theirs,
@@ -47,22 +42,19 @@ def compare(servers: Sequence[Running], names: Sequence[str], visits: Visits, *,
     report.note("geometric mean of the ratios", round(geometric_mean(ratios.values()), 2))
     report.note("largest ratio", f"{ratios[worst]:.1f} ({worst})")
     report.note("answers that differ", ", ".join(different) or "none")
-    report.save()
     return different
 
 
 def main() -> int:
-    """Load both servers and compare them."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--scale", type=float, default=1, help="1 is some 410,000 rows")
-    parser.add_argument("--visits", type=int, default=8, help="sets of parameters for each query")
-    parser.add_argument("--only", default="", metavar="REGEX", help="the queries with such names")
-    arguments = parser.parse_args()
+    arguments = parse(
+        __doc__,
+        scale=(1.0, "1 is some 410,000 rows"),
+        visits=(8, "sets of parameters for each query"),
+        only=("", "the queries with such names"),
+    )
     names = [name for name in QUERIES if re.search(arguments.only, name)]
     if not names:
-        parser.error(f"no query's name matches {arguments.only}")
-    if postgres_folder() is None:
-        parser.error("PostgreSQL's server programs are not installed")
+        arguments.error(f"no query's name matches {arguments.only}")
     data = Data(arguments.scale)
     visits = [visit(data, seed) for seed in range(arguments.visits)]
     with beside_postgres() as servers:
@@ -70,11 +62,6 @@ def main() -> int:
             begun = time.monotonic()
             load(server.dsn, data)
             print(f"{server.name}: {sum(map(len, data.tables.values())):,} rows in {time.monotonic() - begun:.0f} s")
-        with psycopg.connect(servers[0].dsn, autocommit=True) as connection:
-            connection.execute("VACUUM ANALYZE")
+        servers[0].execute("VACUUM ANALYZE")
         different = [name for bound in (False, True) for name in compare(servers, names, visits, bound=bound)]
     return 1 if different else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

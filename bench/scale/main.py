@@ -1,8 +1,5 @@
 """The capacity of clusters of several shapes, each beside one node with one shard in the same run.
 
-    python -m bench.scale [--clusters 1:16,3:1,1x4:16,8:16,16:32] [--loads read,update,transfer,tenant] [--rounds 3]
-    python -m bench.scale --clusters 8:16,8:auto [--grow-seconds 300]
-
 A shape is MACHINES:SHARDS or MACHINESxPROCESSES:SHARDS. The busiest process limits a cluster, so its capacity is the
 transactions divided by that process's processor time. Processes that share a core cost more than they would alone, so
 the figures of many nodes are too low. The busiest one's share of all work does not depend on that.
@@ -13,12 +10,12 @@ measured. Shapes after the one that --beside names are also compared with that o
 
 from __future__ import annotations
 
-import argparse
 import time
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from bench.options import Options, parse
 from bench.report import Report
 from bench.scale.clusters import Cluster, started
 from bench.scale.shapes import Shape
@@ -50,7 +47,7 @@ def grow(cluster: Cluster, load: str, seconds: int) -> None:
         print(f"  after {begun + step} s of {load}, the nodes lead {cluster.places()[1]}", flush=True)
 
 
-def compare(report: Report, name: str, load: str, clusters: tuple[Cluster, Cluster], args: argparse.Namespace) -> float:
+def compare(report: Report, name: str, load: str, clusters: tuple[Cluster, Cluster], args: Options) -> float:
     """Add one load to the report: on the lone node and on the cluster, in turn. Returns the ratio of capacities."""
     script, transactions = HERE / f"{load}.sql", round(LOADS[load].transactions * args.length)
     for cluster in clusters:
@@ -65,15 +62,15 @@ def compare(report: Report, name: str, load: str, clusters: tuple[Cluster, Clust
 
 
 def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--clusters", default="1:16,3:1,1x4:16,8:16,16:32")
-    parser.add_argument("--loads", default=",".join(LOADS))
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--length", type=float, default=1, help="a factor for the transactions of a round")
-    parser.add_argument("--beside", default="8:16")
-    parser.add_argument("--grow-seconds", type=int, default=300)
-    args = parser.parse_args()
+    args = parse(
+        __doc__,
+        clusters="1:16,3:1,1x4:16,8:16,16:32",
+        loads=",".join(LOADS),
+        rounds=3,
+        length=(1.0, "a factor for the transactions of a round"),
+        beside="8:16",
+        grow_seconds=300,
+    )
     loads = args.loads.split(",")
     report = Report("scale", ["1:1", "cluster"])
     ratios: dict[tuple[str, str], float] = {}
@@ -91,8 +88,3 @@ def main() -> None:
                     ratio = ratios[name, load] = compare(report, name, load, (lone, cluster), args)
                     if name != args.beside and (other := ratios.get((args.beside, load))):
                         report.note(f"  {name} {load}, beside {args.beside}", round(ratio / other, 2))
-                    report.save()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,7 +1,5 @@
 """TPC-H on one ShardForge node and one PostgreSQL, in one run: times, their ratios, and whether the answers are equal.
 
-    python -m bench.tpch [--scale 0.1] [--rounds 3] [--writers 8]
-
 `tpchgen-cli` makes the data. Each query runs once to warm up, then in turn on both servers; the medians count. A query
 that takes a server longer than a minute is left out there. With writers, so many clients of either server go on
 updating orders and their items meanwhile, both at the same rate. Answers then differ.
@@ -9,7 +7,6 @@ updating orders and their items meanwhile, both at the same rate. Answers then d
 
 from __future__ import annotations
 
-import argparse
 import random
 import re
 import subprocess
@@ -24,11 +21,12 @@ from statistics import geometric_mean, median
 
 import psycopg
 
-from bench.servers import Running, peak_memory, postgres_folder, start_postgres, start_shardforge
+from bench.load import copy_csv
+from bench.options import parse
+from bench.servers import Running, beside_postgres, peak_memory
 
 HERE = Path(__file__).parent
 TIMEOUT = "60s"
-BLOCK = 1 << 20
 UPDATES_A_SECOND = 16
 """Of each writer."""
 
@@ -47,16 +45,11 @@ def queries() -> dict[int, str]:
 def load(server: Running, folder: Path) -> float:
     """Make the tables and fill them; the seconds that COPY took."""
     tables, _, indexes = (HERE / "schema.sql").read_text(encoding="utf-8").partition("CREATE INDEX")
-    with psycopg.connect(server.dsn, autocommit=True) as connection:
+    with server.connect() as connection:
         connection.execute(tables)
         begun = time.monotonic()
         for file in sorted(folder.iterdir()):
-            with (
-                connection.cursor().copy(f"COPY {file.stem} FROM STDIN (FORMAT csv, HEADER)") as copy,  # type: ignore[arg-type]
-                file.open("rb") as source,
-            ):
-                while block := source.read(BLOCK):
-                    copy.write(block)
+            copy_csv(connection, file.stem, file)
         seconds = time.monotonic() - begun
         connection.execute(f"CREATE INDEX{indexes}")
         connection.execute("ANALYZE")
@@ -82,7 +75,7 @@ def writing(servers: Sequence[Running], clients: int) -> Iterator[None]:
 
     def write(place: int, seed: int) -> None:
         draw = random.Random(seed)
-        with psycopg.connect(servers[place].dsn, autocommit=True) as connection:
+        with servers[place].connect() as connection:
             keys = [key for (key,) in connection.execute("SELECT o_orderkey FROM orders ORDER BY 1 LIMIT 100000")]
             while not over.wait(draw.expovariate(UPDATES_A_SECOND)):
                 key = draw.choice(keys)
@@ -112,7 +105,7 @@ def writing(servers: Sequence[Running], clients: int) -> Iterator[None]:
 
 def compare(servers: Sequence[Running], rounds: int) -> bool:
     """Print each query's times; whether all answers are equal."""
-    connections = [psycopg.connect(server.dsn, autocommit=True) for server in servers]
+    connections = [server.connect() for server in servers]
     for connection in connections:
         connection.execute(f"SET statement_timeout = '{TIMEOUT}'")
     speedups, equal = [], True
@@ -144,31 +137,17 @@ def generator() -> Path:
 
 
 def main() -> int:
-    """Run it."""
-    parser = argparse.ArgumentParser(prog="python -m bench.tpch")
-    parser.add_argument("--scale", type=float, default=0.1, help="1 is a gigabyte of text")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--writers", type=int, default=0, help="clients that update meanwhile")
-    options = parser.parse_args()
-    if postgres_folder() is None:
-        print("PostgreSQL's server programs are not installed (Debian: postgresql)")
-        return 2
+    options = parse(
+        __doc__, scale=(0.1, "1 is a gigabyte of text"), rounds=3, writers=(0, "clients that update meanwhile")
+    )
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run([generator(), "csv", "-s", str(options.scale), "--output-dir", folder], check=True)
-        servers = [start_postgres(), start_shardforge(settings=WAITING)]
-        try:
+        with beside_postgres(settings=WAITING) as servers:
             for server in servers:
                 print(f"{server.name}: loaded in {load(server, Path(folder)):.1f} s", flush=True)
-                with psycopg.connect(server.dsn, autocommit=True) as connection:
+                with server.connect() as connection:
                     ask(connection, queries()[9])  # copies the large tables to columns, which takes a while
             with writing(servers, options.writers), peak_memory(servers[1]) as memory:
                 equal = compare(servers, options.rounds)
             print(f"ShardForge's memory: {max(memory):.0f} MB at most")
             return 0 if equal or options.writers else 1
-        finally:
-            for server in servers:
-                server.stop()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,7 +1,5 @@
 """The servers' processor time under whole applications, on PostgreSQL and on ShardForge.
 
-    python -m bench.applications [--nodes 3] [--runs 3] [wagtail] [synapse] [prefect] [dagster]
-
 Each application gets one line of JSON, after two or three minutes a run. The first run installs its pinned version
 into `shardforge-applications` under the temporary directory. Telemetry is off, and everything listens on loopback.
 
@@ -19,10 +17,8 @@ application leaves to chance or to the clock is left out: its method `comparable
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
-import signal
 import sys
 from pathlib import Path
 from statistics import median
@@ -33,6 +29,7 @@ from bench.applications.measuring import COUNTERS, SIDES, Run, measure
 from bench.applications.prefect import Prefect
 from bench.applications.synapse import Synapse
 from bench.applications.wagtail import Wagtail
+from bench.options import Options, parse
 from bench.servers import postgres_folder
 
 APPLICATIONS = {"wagtail": Wagtail, "synapse": Synapse, "prefect": Prefect, "dagster": Dagster}
@@ -65,7 +62,7 @@ def figures(sides: dict[str, list[Run]]) -> dict[str, object]:
     return found
 
 
-def _report(name: str, options: argparse.Namespace) -> bool:
+def _report(name: str, options: Options) -> bool:
     """Measure an application and print its line. Returns whether no answers differed."""
     kind = APPLICATIONS[name]
     sides: dict[str, list[Run]] = {side: [] for side in SIDES if options.only in (None, side)}
@@ -89,23 +86,17 @@ def _report(name: str, options: argparse.Namespace) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("applications", nargs="*", help=f"some of {', '.join(APPLICATIONS)}; all by default")
-    parser.add_argument("--nodes", type=int, choices=(1, 3), default=1)
-    parser.add_argument("--only", choices=SIDES, help="one side alone, for a profile")
-    parser.add_argument("--runs", type=int, default=1, help="report the medians of so many runs")
-    parser.add_argument("--answers", type=Path, metavar="FOLDER", help="keep the unmasked answers there")
-    options = parser.parse_args()
-    if unknown := [name for name in options.applications if name not in APPLICATIONS]:
-        parser.error(f"no such application: {', '.join(unknown)}")
+    options = parse(
+        __doc__,
+        APPLICATIONS,
+        nodes=[1, 3],
+        only=([None, *SIDES], "one side alone, for a profile"),
+        runs=(1, "report the medians of so many runs"),
+        answers=(Path, "keep the unmasked answers there"),
+    )
     if options.runs < 1:
-        parser.error("--runs must be at least 1")
+        options.error("--runs must be at least 1")
     if options.only != "shardforge" and postgres_folder() is None:
-        parser.error("PostgreSQL's initdb is not on the PATH; --only shardforge runs without it")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))  # so that the servers are stopped too
-    agreed = [_report(name, options) for name in options.applications or APPLICATIONS]
+        options.error("PostgreSQL's initdb is not on the PATH; --only shardforge runs without it")
+    agreed = [_report(name, options) for name in options.parts]
     return 0 if all(agreed) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
