@@ -1,4 +1,4 @@
-"""Random combinations of SQL's features give PostgreSQL's answers. `make combination-soak` runs many more."""
+"""Random combinations of SQL's features give PostgreSQL's answers. `make soak SOAK=combinations` runs many more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plans do not change the answers of random queries. `make plan-soak` runs many more."""
+"""Plans do not change the answers of random queries. `make soak SOAK=plans` runs many more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions that collide end as in PostgreSQL, or as the manual says. `make scene-soak` plays many more scenes."""
+"""Sessions that collide end as in PostgreSQL, or as the manual says. `make soak SOAK=scenes` plays many more scenes."""
 
 from __future__ import annotations
 
