@@ -48,7 +48,7 @@ from shardforge.scheduler.waiting import spawn
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.txn.feeds.history import Wanted
 
-FULL_SECONDS: Final = limits.declare(__name__, "FULL_SECONDS", 7 * 86400, small=10)
+FULL_SECONDS: Final = limits.declare(__name__, "FULL_SECONDS", 7 * 86400, small=5)
 """After this long a backup is a full one again, so that older ones can go."""
 OTHERS_SECONDS: Final = 7 * 86400
 """A backup that another machine has not finished is removed after this long."""

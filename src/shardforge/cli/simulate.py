@@ -38,6 +38,7 @@ def simulate(
     nodes: Annotated[int | None, typer.Option(min=1, max=256, help="Nodes in the cluster; by default 3.")] = None,
     observers: Annotated[int, typer.Option(min=0, help="How many of them never vote.")] = 0,
     processes: Annotated[int, typer.Option(min=1, help="How many of them share each machine.")] = 1,
+    rocksdb: Annotated[bool, typer.Option("--rocksdb", help="Use real RocksDB. Such a run is inexact.")] = False,
     upgrade: Annotated[bool, typer.Option("--upgrade", help="Upgrade the nodes from the release before.")] = False,
     cuts: Annotated[bool, typer.Option("--cuts", help="Only cut single links, and demand progress meanwhile.")] = False,
     sick: Annotated[bool, typer.Option("--sick", help="Only make nodes sick, and demand progress meanwhile.")] = False,
@@ -50,19 +51,21 @@ def simulate(
     anywhere: Annotated[bool, typer.Option(hidden=True, help="Without effect: clients are on all nodes.")] = False,
 ) -> None:
     """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
-    from shardforge.sim.faults import KINDS
+    from shardforge.sim.faults import KINDS, OPERATIONS
     from shardforge.sim.options import Options, chosen_options
     from shardforge.sim.search import search
 
     given = {"minutes": minutes, "workload": workload, "faults": faults, "nodes": nodes}
     given |= {"observers": observers, "processes": processes if processes > 1 else None}
     flags = [f"--{name}={value}" for name, value in given.items() if value]
-    flags += ["--upgrade"] * upgrade + ["--cuts"] * cuts + ["--sick"] * sick
-    works, options = _workloads(workload or "all", upgrade), dict[str, Any]()
+    flags += ["--upgrade"] * upgrade + ["--cuts"] * cuts + ["--sick"] * sick + ["--rocksdb"] * rocksdb
+    works = _workloads(workload or "all", upgrade)
+    options: dict[str, Any] = {"rocksdb": True} if rocksdb else {}
     if minutes or not mixed:
         options["minutes"] = minutes or 1.0
     if faults:
-        options["faults"] = [] if faults == "none" else _chosen("--faults", faults, list(KINDS))
+        known = [*KINDS, *(() if upgrade or faults == "all" else OPERATIONS)]
+        options["faults"] = [] if faults == "none" else _chosen("--faults", faults, known)
     if nodes or observers or processes > 1:
         options |= {"nodes": nodes or 3, "observers": observers, "processes": processes}
     _check_shape(nodes or 3, observers, processes, upgrade, cuts, sick)

@@ -3,6 +3,7 @@
 `shardforge sim` and the tests call `run.simulate` with a seed. It runs the real code of the nodes over simulated
 clocks, disks and networks, while `faults` disturbs them and the clients of one of the `workloads` record their results.
 Then it ends all faults and checks the history. `traffic.measure` counts the messages of a large cluster instead.
+`search` runs many seeds, each of which chooses its own limits and `options`.
 
 Invariants:
 - The same program, seed and options give the same run. Nothing may depend on real time or on unseeded randomness.

@@ -12,21 +12,25 @@ from random import Random
 from typing import Any, Generic, TypeVar, cast
 
 from shardforge.errors import DatabaseError, NetworkError
+from shardforge.rpc.calls import Method
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.driver import Driver
 from shardforge.sim.world import World
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 
+A = TypeVar("A")
 T = TypeVar("T")
 
 TIMEOUT_SECONDS = 3.0
+COMMAND_SECONDS = 8.0
 TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """How long a client waits for a node that stands still, before it tries another."""
 EXCUSE_SECONDS = 1.0
 """A missed reclaim is counted before its entry is applied, and also takes the locks that are granted in between."""
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+AT_HOME = 0.8
 KEPT = 0.9
 """How often a connection is used again."""
 
@@ -76,9 +80,11 @@ class Client:
         """`wired`: how often it speaks PostgreSQL's protocol, and does not use a session directly."""
         self.number = number
         self._wired = wired
-        self._patience = patience
+        self.patience = patience
         self.remote = self
         """Its connection to the run's second cluster, if there is one."""
+        self.home: SimNode | None = None
+        """The node at which it begins most sessions."""
         self.last_error = ""
         self.random = world.random
         self.answers: Counter[str] = Counter()
@@ -98,11 +104,7 @@ class Client:
         return next(self._ranks)
 
     async def attempt(
-        self,
-        work: Callable[[Session], Awaitable[T]],
-        *,
-        standby: bool = False,
-        seconds: float = TIMEOUT_SECONDS,
+        self, work: Callable[[Session], Awaitable[T]], *, standby: bool = False, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
         """Run `work` in a session of its own on a node that serves; `standby`: on one that answers only stale reads."""
         answer = await self._attempt(work if standby else partial(self._watched, work), standby, seconds)
@@ -127,7 +129,8 @@ class Client:
         return counted[0][1]
 
     def _excuses(self) -> int:
-        return sum(node.locks_lost for node in self._nodes)
+        stops = len(self._nodes[0].failures) if len(self._nodes) == 1 else 0  # no other replica takes a commit over
+        return stops + sum(node.locks_lost for node in self._nodes)
 
     async def _attempt(self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
         if self._wired and not standby and self.random.random() < self._wired:
@@ -159,7 +162,7 @@ class Client:
             running = [node for node in self._nodes if node.running and node.id not in self._world.avoided]
             if not running:
                 return Answer("refused")
-            node = self.random.choice(running)
+            node = self._choose(running)
             kept = node, node.connect()
         node, driver = kept
         answer = await self._over(node, driver, work, seconds)
@@ -199,7 +202,7 @@ class Client:
             raise NetworkError("no node serves", "08001")
         task = node.begin(work(node.instance))
         try:
-            await asyncio.wait({task}, timeout=seconds * self._patience)
+            await asyncio.wait({task}, timeout=seconds * self.patience)
         finally:
             if not task.done():
                 task.cancel()
@@ -208,12 +211,29 @@ class Client:
             raise NetworkError("the connection was lost", "08006")
         return task.result()
 
+    async def command(self, method: Method[A, T], argument: A) -> T:
+        """Send an operator's command to any node. Raises DatabaseError."""
+        answer = await self.random.choice(self._nodes).ask(method, argument, COMMAND_SECONDS)
+        self.answers["ok"] += 1
+        return answer
+
+    def read_metrics(self) -> None:
+        """Have each node compute its metrics, which it must be able to do in any state."""
+        for node in self._nodes:
+            if node.running:
+                node.node.metrics()
+
+    async def insist(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        """Repeat `work` until it succeeds, with more time in each attempt."""
+        seconds = TIMEOUT_SECONDS
+        while not (answer := await self.attempt(work, seconds=seconds)).ok:
+            assert not self.unexpected, "no repetition mends that"
+            seconds += TIMEOUT_SECONDS
+            await asyncio.sleep(CONNECT_SECONDS_MAX)
+        return cast("T", answer.value)
+
     async def read_at_follower(
-        self,
-        work: Callable[[Session], Awaitable[T]],
-        level: str,
-        *,
-        seconds: float = TIMEOUT_SECONDS,
+        self, work: Callable[[Session], Awaitable[T]], level: str, *, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
         """Run `work` in a session on some node that answers it as a follower; "refused" where the node cannot."""
         node = self.random.choice(self._nodes)
@@ -235,27 +255,32 @@ class Client:
         return answer
 
     async def _outcome(self, task: asyncio.Task[T], seconds: float) -> Answer[T]:
-        await asyncio.wait({task}, timeout=seconds * self._patience)
+        await asyncio.wait({task}, timeout=seconds * self.patience)
         if not task.done():
             task.cancel()
             await asyncio.wait({task})
-        error = None if task.cancelled() else task.exception()
-        self.last_error = str(error or "no answer")
         if task.cancelled():
+            self.last_error = "no answer"
             return Answer("unknown")
-        if error is None:
+        if (error := task.exception()) is None:
             return Answer("ok", task.result())
+        self.last_error = str(error)
         if isinstance(error, DatabaseError) and error.sqlstate in REFUSED:
             return Answer("refused")
         if not (isinstance(error, DatabaseError) and error.sqlstate in UNKNOWN):
             self.unexpected.append(f"client {self.number} was told {error!r}")
         return Answer("unknown")
 
+    def _choose(self, nodes: Sequence[SimNode]) -> SimNode:
+        if self.home is not None and self.home in nodes and self.random.random() < AT_HOME:
+            return self.home
+        return self.random.choice(nodes)
+
     async def _find(self, standby: bool, seconds: float) -> SimNode | None:
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while loop.time() < end:
-            node = self.random.choice(self._nodes)
+            node = self._choose(self._nodes)
             if node.id not in self._world.avoided and (node.standby if standby else node.instance):
                 await asyncio.sleep(self._world.delay())
                 with suppress(TimeoutError):
@@ -271,6 +296,12 @@ async def rows_of(session: Session, sql: str, *params: Any) -> list[tuple[Any, .
     """The rows of one statement."""
     rows, _ = await session.execute(sql, params)
     return [tuple(row) for row in rows]
+
+
+async def execute_all(statements: Sequence[str], session: Session) -> None:
+    """Run some statements."""
+    for statement in statements:
+        await session.execute(statement)
 
 
 async def succeeds(session: Session, statement: str, *sqlstates: str) -> bool:

@@ -6,18 +6,22 @@ import asyncio
 import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from math import inf
 
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.links import Link
+from shardforge.cluster.members import present
 from shardforge.cluster.placement import Move
 from shardforge.encoding.keys import BUCKETS, bucket_boundary
-from shardforge.errors import QueryError
+from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.node.admin import DECOMMISSION, LEAVE, MERGE, SPLIT
 from shardforge.shard.replica.replica import Replica
 from shardforge.sim.ailments import AILMENTS, far
 from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.clones import Clones
-from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode
+from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode, end_all
 from shardforge.sim.cuts import cut_link
 from shardforge.sim.disk_faults import bit_rot, crash_amid_step, flaky_disk
 from shardforge.sim.files import Operation
@@ -26,7 +30,7 @@ from shardforge.storage.memory import MemoryEngine
 
 AT_A_TIME = 2
 SHARDS_MAX = 9
-SPLIT_SECONDS = 5.0
+COMMAND_SECONDS = 5.0
 MOVES_AWAY = 0.5
 """How often it is a replica, and not the leadership, that goes to another node."""
 AT_A_BUCKET = 0.7
@@ -47,10 +51,11 @@ TICK_SECONDS = 0.002
 class Faults:
     """Injects faults of some kinds for a while, up to two at a time, and then undoes them all."""
 
-    def __init__(self, world: World, nodes: Sequence[SimNode], kinds: Sequence[str]) -> None:
+    def __init__(self, world: World, nodes: list[SimNode], kinds: Sequence[str]) -> None:
         self._world = world
         self._nodes = nodes
-        self._kinds = [KINDS[kind] for kind in kinds]
+        self._kinds = [(KINDS | OPERATIONS)[kind] for kind in kinds]
+        self._is_replacing = False
         self._clocks = ClockJumps(world, nodes)
         self.injected = 0
         self.moves = 0
@@ -222,7 +227,7 @@ class Faults:
     def _whole_shards(self) -> list[ShardId]:
         """The shards that have all their replicas, none of them damaged."""
         hosts = [node.host for node in self._nodes if node.host is not None]
-        if len(hosts) < len(self._nodes) or self.clones.under_way:
+        if len(hosts) < len(self._nodes) or self.clones.under_way or self._is_replacing:
             return []
         replicas = [replica for host in hosts for replica in host.replicas]
         flawed = {shard for host in hosts for shard in host.damaged()}
@@ -232,11 +237,14 @@ class Faults:
 
     async def clone(self, node: SimNode, seconds: float) -> None:
         """A copy of a node's disk is started elsewhere. A stale copy beside a damaged replica could lose commits."""
+        if self._is_all_sound() and not self._is_replacing:
+            await self.clones.clone(node, seconds)
+
+    def _is_all_sound(self) -> bool:
         hosts = [one.host for one in self._nodes if one.host is not None]
         replicas = [replica for host in hosts for replica in host.replicas]
         sound = all(_is_sound(one) and len(one.group.members.voters) >= FACTOR for one in replicas)
-        if sound and len(hosts) == len(self._nodes) and not any(host.lost for host in hosts):
-            await self.clones.clone(node, seconds)
+        return sound and len(hosts) == len(self._nodes) and not any(host.lost for host in hosts)
 
     async def clock(self, node: SimNode, seconds: float) -> None:
         """The time of day is wrong for a while, at one node or at several."""
@@ -262,33 +270,20 @@ class Faults:
             self._world.random.shuffle(shards)
             for shard in shards:
                 bucket = self._world.random.randrange(1, BUCKETS)
-                at = bucket_boundary(bucket) if self._world.random.random() < AT_A_BUCKET else None
-                work = node.begin(splitting.split(shard, at))
-                await asyncio.wait({work}, timeout=SPLIT_SECONDS)
-                work.cancel()
-                (outcome,) = await asyncio.gather(work, return_exceptions=True)
-                if isinstance(outcome, int):
-                    self.splits += 1
-                if not isinstance(outcome, QueryError):  # a shard with one key, or a key of another
+                at = bucket_boundary(bucket) if self._world.random.random() < AT_A_BUCKET else b""
+                sqlstate = await _failure_of(node.ask(SPLIT, (shard, at), COMMAND_SECONDS))
+                self.splits += not sqlstate
+                if sqlstate != "22023":  # a shard with one key, or a key of another
                     return
 
     async def merge(self, _node: SimNode, _seconds: float) -> None:
         """A shard becomes a part of the one before it: no fault either."""
         for node in self._nodes:
-            controller = node.controller
-            merging = None if controller is None else controller.merging
-            if controller is None or merging is None or controller.splitting is None:
-                continue
-            shards = controller.splitting.shards[:-2]  # not the last one, nor the meta shard after it
-            if not shards:
+            # The last shard has no neighbour, and neither has the meta shard after it.
+            if node.controller is not None and (shards := node.controller.splitting.shards[:-2]):
+                sqlstate = await _failure_of(node.ask(MERGE, self._world.random.choice(shards), COMMAND_SECONDS))
+                self.merges += not sqlstate
                 return
-            work = node.begin(merging.merge(self._world.random.choice(shards)))
-            await asyncio.wait({work}, timeout=SPLIT_SECONDS)
-            work.cancel()
-            (outcome,) = await asyncio.gather(work, return_exceptions=True)
-            if isinstance(outcome, int):
-                self.merges += 1
-            return
 
     async def move(self, _node: SimNode, seconds: float) -> None:
         """A shard is led by another node for a while, or lives on other nodes from now on: no fault either."""
@@ -338,6 +333,45 @@ class Faults:
             befalls = self._world.random.choice((self.crash, self.pause, self.partition_off))
             await befalls(self._world.random.choice([node, *senders]), seconds)
 
+    async def restart(self, node: SimNode, seconds: float) -> None:
+        """A node is stopped as by SIGTERM, and started again."""
+        await node.stop()
+        await asyncio.sleep(seconds)
+        self._up(node)
+
+    async def reload(self, node: SimNode, _seconds: float) -> None:
+        """A node reads a changed configuration, and must take its value."""
+        if node.running:
+            wanted = node.config.sql.max_connections + 1
+            node.config = replace(node.config, sql=replace(node.config.sql, max_connections=wanted))
+            node.node.live.read_again()
+            if node.node.live.now.sql.max_connections != wanted:
+                self.mistakes.append(f"node {node.id} has not reloaded its configuration")
+
+    async def replacement(self, old: SimNode, seconds: float) -> None:
+        """A new machine joins. If that leaves enough, an old one is told to leave, or is lost and decommissioned."""
+        nodes, choice = self._nodes, self._world.random
+        if self._is_replacing or self.clones.under_way or self._world.machines or old.node.config.cluster.observer:
+            return
+        self._is_replacing = True
+        seeds = [node.address for node in nodes]
+        new = SimNode(self._world, nodes[-1].id + 1, len(nodes), configure=lambda _: old.config, seeds=seeds)
+        new.start()
+        await _until(lambda: new.serves, inf)
+        nodes.append(new)
+        await asyncio.sleep(seconds)
+        if len(nodes) > FACTOR:
+            if is_lost := choice.random() < 0.5 and self._is_all_sound():
+                old.has_left = True
+                await old.crash()
+            while not any(_controls_without(node, old) for node in nodes):
+                await _failure_of(choice.choice(nodes).ask(DECOMMISSION if is_lost else LEAVE, old.id))
+                await asyncio.sleep(PAUSE_SECONDS[1])
+            await _until(lambda: old.has_left, inf)
+            nodes.remove(old)
+            await end_all([old])
+        self._is_replacing = False
+
     async def partition_off(self, node: SimNode, seconds: float) -> None:
         """One node hears nobody and is not heard."""
         cuts = self._cut_off(node)
@@ -381,6 +415,22 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "snapshot": Faults.snapshot,
 }
 """The faults by the names that --faults takes."""
+OPERATIONS = {"restart": Faults.restart, "reload": Faults.reload, "replace": Faults.replacement}
+"""An operator's changes of nodes. A run has them only if it names them."""
+
+
+async def _failure_of(command: Awaitable[object]) -> str:
+    """The SQLSTATE by which a command fails; empty if it succeeds."""
+    try:
+        await command
+    except DatabaseError as error:
+        return error.sqlstate
+    return ""
+
+
+def _controls_without(node: SimNode, other: SimNode) -> bool:
+    members = [] if node.controller is None else [member.id for member in present(node.controller.members)]
+    return bool(members) and other.id not in members
 
 
 def _is_whole(replica: Replica) -> bool:

@@ -6,14 +6,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from random import Random
 
-from shardforge.sim.faults import KINDS
+from shardforge.sim.faults import KINDS, OPERATIONS
 from shardforge.sim.workloads.basic import ALL_WORKLOADS, clash
 
 SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 5, (4, 1, 0), (4, 1, 1), (5, 1, 0), (6, 2, 0))
 """Nodes, processes on each machine, and observers."""
 BULK = ("imports", "imports", "loads", "rewrites")
-BACKUPS = ("backup", "scheduled", "standby", "")
-SMALL_TOGETHER = ("backup", "sql.bulk,sql.copy,sql.ddl", "storage")
+BACKUPS = ("backup", "scheduled", "", "standby", "backup", "standby", "scheduled")
+"""Seeds take these in turn, so that a short search has them all."""
+SMALL_TOGETHER = ("backup,txn.feeds", "sql.bulk,sql.copy,sql.ddl", "storage")
 """Some code lies behind several limits of its package, which a seed alone seldom shrinks together."""
 
 
@@ -38,6 +39,9 @@ class Options:
     """Statistics are renewed in the background."""
     rocksdb: bool = False
     """The nodes have real RocksDB and a columnar copy in temporary folders. Their threads make the run inexact."""
+    lagging: bool = False
+    """Most clients use one node, whose disk is a little slow all the time."""
+    bulk_work: str = "auto"
     alarm: bool = False
     """Statements also switch wherever a server's alarm may stop them."""
     patience: int = 1
@@ -58,21 +62,27 @@ class Options:
 def chosen_options(seed: int) -> Options:
     """A whole run. It has only some kinds of faults, so that these strike often, and do not hide each other."""
     random = Random(f"options {seed}")
-    names = [random.choice(BULK)]
-    for name in (random.choice(BACKUPS), *random.sample([*ALL_WORKLOADS, *BULK], random.randint(0, 2))):
+    names = [random.choice(BULK), "operator"]  # the last judge checks what the others have restored
+    for name in (BACKUPS[seed % len(BACKUPS)], *random.sample([*ALL_WORKLOADS, *BULK], random.randint(0, 2))):
         if name and not clash([*names, name]):
-            names.append(name)
+            names.insert(-1, name)
     nodes, processes, observers = random.choice(SHAPES)
+    faults = [*random.sample(list(KINDS), random.choice((1, 3, 6, 12))), random.choice(list(OPERATIONS))]
+    alarm = random.random() < 0.15
+    minutes = random.choice((0.3, 0.4) if "scheduled" in names else (0.1, 0.15, 0.2))  # a schedule has long intervals
     return Options(
-        minutes=random.choice((0.15, 0.25, 0.5)),
+        minutes=0.1 if alarm else minutes,  # counting calls makes a run three times as slow
         workload="+".join(names),
-        faults=random.sample(list(KINDS), random.choice((1, 3, 6, 12))),
+        faults=faults if nodes > 1 else [*faults, "bit-rot"],  # only a lone node salvages its files
         nodes=nodes,
         processes=processes,
         observers=observers,
         streaming=random.random() < 0.2,
         analyzing=random.random() < 0.2,
-        alarm=random.random() < 0.15,
+        bulk_work=random.choice(("auto", "workers", "workers", "rows")),
+        lagging=nodes > 1 and random.random() < 0.4,
+        alarm=alarm,
+        rocksdb=random.random() < 0.3,
         patience=5,
     )
 

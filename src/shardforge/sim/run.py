@@ -11,16 +11,18 @@ import gc
 import logging
 import os
 import sys
+import traceback
 import zlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from math import inf
 from random import Random
 from typing import Any
 
 from shardforge.cluster.placement import META_VOTERS
+from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.scheduler import yielding
@@ -51,6 +53,7 @@ STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much cou
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 30.0
 """Where slices are shortest, their pauses add up to ten seconds in a query over some thousand rows."""
+LAG_SECONDS = 0.01
 COMPARE_SECONDS = 0.45
 SLICE_LOOKS = (2_000, 6, 2_000, 60)
 """Yield points in a time slice, by seed: some runs switch amid nearly every statement, and others seldom."""
@@ -185,6 +188,11 @@ class _Simulation:
         self._workloads = {name: ALL_WORKLOADS[name]() for name in options.workload.split("+")}
         self._clusters = [first := _Cluster(World(report.seed), report, options)]
         self._clients = {name: first.clients(WIRED[name]) for name in self._workloads}
+        if "standby" in self._workloads:
+            self._clusters.append(second := _Cluster(World(first.world.random.getrandbits(32)), report, options))
+            second.world.places = first.world.places
+            for client, remote in zip(self._clients["standby"], second.clients(0.0), strict=True):
+                client.remote, remote.answers = remote, client.answers
         self._heal_seconds = HEAL_SECONDS * options.patience
         self._healed_at = inf
 
@@ -210,9 +218,13 @@ class _Simulation:
             async with asyncio.timeout(seconds + STUCK_SECONDS * self._options.patience):
                 await work
         except TimeoutError:
-            self._report.violations.append(f"{what} did not end")
-            return False
-        return True
+            told = {one.last_error for some in self._clients.values() for one in (some[0], some[0].remote)}
+            self._report.violations.append(f"{what} did not end; the last errors: {sorted(told)}")
+        except Exception:  # noqa: BLE001 - the report has it, with what may have led to it
+            self._report.violations.append(f"{what} has failed: {traceback.format_exc(-4)}")
+        else:
+            return True
+        return False
 
     async def _use(self, name: str, client: Client) -> None:
         now = asyncio.get_running_loop().time
@@ -229,7 +241,7 @@ class _Simulation:
         self._report.violations += [f"{name}: too little succeeded" for name in self._clients if self._is_starved(name)]
         if not await self._in_time("a commit", self._clusters[0].decided()):
             return
-        for name in self._workloads:
+        for name in sorted(self._workloads, key="standby".__ne__):  # it lets the cluster write again
             if not await self._insist(name, partial(self._judge, name)):
                 return
         for cluster in self._clusters:
@@ -268,6 +280,7 @@ class _Cluster:
                 streaming=options.streaming,
                 analyzing=options.analyzing,
                 rocksdb=options.rocksdb,
+                configure=self._configure,
                 version=OLDEST if options.upgrading else NEWEST,
             )
             for n in range(1, options.nodes + 1)
@@ -277,6 +290,9 @@ class _Cluster:
         self._upgrade = Upgrade(world, self._nodes) if options.upgrading else None
         self._faults = Faults(world, self._nodes, options.faults)
         self._clients: list[Client] = []
+
+    def _configure(self, config: Config) -> Config:
+        return replace(config, sql=replace(config.sql, bulk_work=self._options.bulk_work))
 
     def clients(self, wired: float) -> list[Client]:
         """New clients for one workload."""
@@ -291,6 +307,10 @@ class _Cluster:
     async def disturb(self) -> None:
         """Inject the run's faults, and heal them."""
         options, seconds = self._options, self._options.minutes * 60
+        if options.lagging:
+            self.world.disk_delays[self._nodes[-1].id] = LAG_SECONDS
+            for client in self._clients:
+                client.home = self._nodes[-1]
         if options.cutting or options.sickening:
             voting = [node.id for node in self._nodes[: options.nodes - options.observers]]
             trials = (CutTrials if options.cutting else SicknessTrials)(self.world, self._nodes, voting)
@@ -351,7 +371,7 @@ class _Cluster:
         wrong = [
             f"node {node.id} takes node {node.believed} for the controller"
             for node in self._nodes
-            if node.believed is None or self._nodes[node.believed - 1].controller is None
+            if not any(one.id == node.believed and one.controller for one in self._nodes)
         ]
         wrong += [f"node {node.id} does not serve" for node in self._nodes if not node.serves]
         wrong += leftovers(self._nodes)

@@ -17,8 +17,8 @@ from shardforge.backup.standby.roles import Roles
 from shardforge.sim.clients import rows_of
 from shardforge.sim.cluster import SimNode, end_all
 from shardforge.sim.run import play
+from shardforge.sim.truth import leftovers
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sim.workloads.standby import leftovers
 from shardforge.sim.world import World
 
 Scene = Callable[["Pair"], Awaitable[None]]

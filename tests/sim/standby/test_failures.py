@@ -14,7 +14,7 @@ from shardforge.backup.standby import applying, follower, troubles
 from shardforge.backup.standby.record import ask_promotion, read_record
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.sim.clients import rows_of
-from shardforge.sim.workloads.standby import leftovers
+from shardforge.sim.truth import leftovers
 from tests.sim.standby.pair import Pair, on_a_pair
 
 

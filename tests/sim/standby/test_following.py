@@ -18,7 +18,7 @@ from shardforge.backup.standby.record import read_record
 from shardforge.errors import DatabaseError
 from shardforge.sim.clients import rows_of
 from shardforge.sim.run import simulate
-from shardforge.sim.workloads.standby import leftovers
+from shardforge.sim.truth import leftovers
 from shardforge.sql.catalog import purge
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed

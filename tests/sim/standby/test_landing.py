@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.backup.standby.record import read_record
 from shardforge.sim.clients import rows_of
-from shardforge.sim.workloads.standby import leftovers
+from shardforge.sim.truth import leftovers
 from shardforge.sql.bulk import choice
 from shardforge.txn.coordinator import Transaction
 from tests.sim.standby.pair import Pair, on_a_pair, slowed

@@ -2,7 +2,8 @@
 
 Every transfer between accounts appends its number to a list, adds a row to a trail and deletes the row that is `TRAIL`
 older. So a restored database tells how far it is, whether its sums hold, and whether deletions are in it. One client
-makes and merges backups, another restores them beside the living database; both are interrupted now and then.
+makes, merges and prunes backups, and another restores them; both are interrupted now and then.
+A restore to the moment of a dump must equal it, in the tables of all workloads.
 A restore to a time must have the transfers that were answered by that true time.
 """
 
@@ -10,12 +11,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from shardforge.backup.archive import FORMAT, Archive, Header, timeline_of
 from shardforge.backup.blocks import Codec
-from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
+from shardforge.backup.cluster import Cluster
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
@@ -23,13 +25,14 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.process import Process
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import moment_of
+from shardforge.backup.upkeep import prune, verify
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
+from shardforge.sim import truth
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.true_time import Step, TrueTime
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
-from shardforge.txn.feeds.history import Wanted
 
 ACCOUNTS = 4
 OPENING_BALANCE = 100
@@ -37,6 +40,8 @@ TRAIL = 5
 HURRY_SECONDS = (0.05, 4.0)
 """Backups and restores are interrupted after so long."""
 KEEP_SECONDS = 30.0
+_OF_DISKS = ("53100", "58030", "58000")
+"""A disk is full or fails, or a worker has ended."""
 
 T = TypeVar("T")
 
@@ -75,52 +80,17 @@ class MemoryPlace:
             self._objects.pop(name, None)
 
 
-class AskedCluster:
-    """`backup.Cluster` by way of whichever node serves."""
-
+class _Asked:
     def __init__(self, client: Client) -> None:
-        self._client = client
+        self._ask = client.ask
 
-    def _ask(self, call: Callable[[LocalCluster], Coroutine[Any, Any, T]]) -> Awaitable[T]:
-        return self._client.ask(lambda instance: call(LocalCluster(instance)))
-
-    async def hold(self, name: str) -> Held:
-        """Ask a node to protect old versions from now on."""
-        return await self._ask(lambda cluster: cluster.hold(name))
-
-    async def keep(
-        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
-    ) -> None:
-        """Ask a node to renew the protection."""
-        await self._ask(lambda cluster: cluster.keep(name, timestamp, seconds, versions=versions, since=since))
-
-    async def release(self, name: str) -> None:
-        """Ask a node to end the protection."""
-        await self._ask(lambda cluster: cluster.release(name))
-
-    async def read(self, wanted: Wanted, cursor: bytes) -> Page:
-        """Ask a node for a page of row versions."""
-        return await self._ask(lambda cluster: cluster.read(wanted, cursor))
-
-    async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """Ask a node to begin a restore, or to go on with it."""
-        return await self._ask(lambda cluster: cluster.begin_restore(name, catalog, wanted))
-
-    async def write(self, name: str, data: bytes, position: bytes) -> int:
-        """Give a node rows of a restore."""
-        return await self._ask(lambda cluster: cluster.write(name, data, position))
-
-    async def finish_restore(self, name: str) -> None:
-        """Ask a node to make what was restored visible."""
-        await self._ask(lambda cluster: cluster.finish_restore(name))
-
-    async def cancel_restore(self, name: str) -> None:
-        """Ask a node to remove what was restored."""
-        await self._ask(lambda cluster: cluster.cancel_restore(name))
+    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+        return lambda *given, **named: self._ask(lambda one: getattr(LocalCluster(one), name)(*given, **named))
 
 
-def _is_full_disk(error: BaseException) -> bool:
-    return isinstance(error, DatabaseError) and error.sqlstate == "53100"
+def _asked(client: Client) -> Cluster:
+    """The cluster, by way of whichever node serves each call."""
+    return cast("Cluster", _Asked(client))
 
 
 async def on_this_thread(call: Callable[[], T]) -> T:
@@ -152,6 +122,9 @@ class BackedUp:
         self._times: dict[str, tuple[TrueTime, int]] = {}
         """The time that each restore was asked for, if it was one."""
         self._steps: list[Step] = []
+        self._dumps: dict[Timestamp, truth.Dump] = {}
+        self._pruned_until = 0
+        self._has_last = False
 
     async def prepare(self, session: Session) -> None:
         """Accounts, the list and the trail."""
@@ -169,12 +142,21 @@ class BackedUp:
         """A transfer; of two clients now and then a backup, or a restore."""
         chance = client.random.random()
         if client.number == 0 and chance < 0.25:
-            await self._hurried(client, self._back_up(client, every_change=client.random.random() < 0.2))
-        elif client.number == 1 and chance < 0.15:
+            await self._operate(client)
+        elif client.number == 2 and chance < 0.03:
+            await client.attempt(self._dump)
+        elif client.number == 1 and chance < 0.15 / client.patience:  # each adds to what later backups carry
             await self._hurried(client, self._restore(client))
         else:
             source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)
             await client.attempt(lambda session: self._transfer(client.time, session, source, target))
+
+    async def _operate(self, client: Client) -> None:
+        await self._hurried(client, self._back_up(client))
+
+    async def _dump(self, session: Session) -> Timestamp:
+        timestamp, self._dumps[timestamp] = await truth.dump(session)
+        return timestamp
 
     async def _hurried(self, client: Client, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.ensure_future(work)
@@ -183,7 +165,7 @@ class BackedUp:
             task.cancel()
             await asyncio.wait({task})
         error = None if task.cancelled() else task.exception()
-        if error is not None and not _is_full_disk(error):
+        if error is not None and not (isinstance(error, DatabaseError) and error.sqlstate in _OF_DISKS):
             self.wrong.append(f"a backup or restore was told {error!r}")
 
     async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:
@@ -200,42 +182,59 @@ class BackedUp:
         await session.execute("COMMIT")
         self._steps.append(Step(number, began_us, time.now_us()))
 
-    async def _back_up(self, client: Client, *, every_change: bool) -> None:
-        keep = KEEP_SECONDS if every_change else 0.0
-        full = client.random.random() < 0.1
-        await create(AskedCluster(client), self._archive, full=full, keep_seconds=keep)
-        await merge(self._archive)
+    async def _back_up(self, client: Client) -> None:
+        random, archive = client.random, self._archive
+        keep = KEEP_SECONDS if random.random() < 0.2 else 0.0
+        await create(_asked(client), archive, full=random.random() < 0.1, keep_seconds=keep)
+        await merge(archive)
+        if random.random() < 0.2 and self._restoring is None and not client.time.misled:
+            oldest = random.choice(await archive.backups())
+            self._pruned_until = max(self._pruned_until, oldest.until)
+            await prune(archive, oldest.time_us)
 
     async def _restore(self, client: Client) -> None:
         if self._restoring is None:
-            backups = await self._archive.backups()
+            backups = [one for one in await self._archive.backups() if one.since >= self._pruned_until]
             if not backups:
                 return
             chosen = client.random.choice(backups)
             name, moment = f"then{len(self._restored)}", Timestamp(client.random.randint(chosen.since, chosen.until))
-            if not client.time.misled:
+            if dumped := [at for at in self._dumps if chosen.has(at)]:
+                moment = dumped[0]
+            elif not client.time.misled:
                 time_us = client.random.randint(timeline_of(backups).time_of(chosen.since), chosen.time_us)
                 self._times[name] = client.time, time_us
                 moment = (await moment_of(self._archive, as_time(time_us)))[0] or moment
             self._restoring = name, moment
         name, moment = self._restoring
-        await restore(AskedCluster(client), self._archive, moment, 0, Selection("shardforge", "", name))
+        await restore(_asked(client), self._archive, moment, 0, Selection("shardforge", "", name))
         self._restored[name] = moment
         self._restoring = None
 
+    async def _back_up_a_dump(self, session: Session) -> Timestamp:
+        """Make a dump, and backups that have its moment."""
+        back_up = partial(create, LocalCluster(session.instance), self._archive, keep_seconds=100 * KEEP_SECONDS)
+        await back_up()
+        moment = await self._dump(session)
+        await back_up()
+        return moment
+
+    async def _restore_last(self, session: Session) -> None:
+        """Restore the present as a database, and one of its tables beside the living one."""
+        moment = await self._back_up_a_dump(session)
+        bring = partial(restore, LocalCluster(session.instance), self._archive, moment, 0)
+        name, (table, rows) = f"last{moment}", session.instance.random.choice(list(self._dumps[moment].items()))
+        await bring(Selection("shardforge", "", name))
+        self._restored[name] = moment
+        await bring(Selection("shardforge", table, name))
+        self.wrong += await truth.differences({name: rows}, session)
+        self._has_last = True
+
     async def judge(self, session: Session) -> list[str]:
         """Check the restores and the last backup: each must be a past state, the older the shorter."""
-        wrong = list(self.wrong)
-        backups = await self._archive.backups()
-        cluster = LocalCluster(session.instance)
-        if backups and "last" not in self._restored:
-            try:
-                await restore(cluster, self._archive, None, 0, Selection("shardforge", "", "last"))
-            except DatabaseError as error:
-                if _is_full_disk(error):
-                    raise  # the controller may not have heard yet that there is room, and the judge is asked again
-                return [*wrong, f"the last backup cannot be restored: {error!r}"]
-            self._restored["last"] = backups[-1].until
+        if not self._has_last:
+            await self._restore_last(session)
+        wrong = self.wrong + [str(one) for one in await verify(self._archive) if one.problem]
         [(kept,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
         length = 0
         for name, moment in sorted(self._restored.items(), key=lambda item: item[1]):
@@ -245,6 +244,7 @@ class BackedUp:
                 [(total,)] = await rows_of(then, "SELECT sum(balance) FROM moved")
                 trail = await rows_of(then, "SELECT n, source FROM trail ORDER BY n")
                 found = await rows_of(then, "SELECT n FROM trail WHERE source > 0 ORDER BY source, n")
+                wrong += await truth.differences(self._dumps.get(moment, {}), then)
             finally:
                 await then.close()
             if not kept.startswith(text) or len(text) < length:

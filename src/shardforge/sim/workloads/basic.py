@@ -24,6 +24,7 @@ from shardforge.sim.workloads.imports import Imports
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
+from shardforge.sim.workloads.operator import Operator
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.scheduled import Scheduled
 from shardforge.sim.workloads.seats import Seats
@@ -484,11 +485,12 @@ ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     **WORKLOADS,
     "imports": Imports,
     "rewrites": lambda: DdlBesideDml((*REWRITES, *CHECKS)),
+    "operator": Operator,
     "standby": Standby,
     "scheduled": Scheduled,
 }
 """The workloads by the names that --workload takes. The others need the newest version, and synchronous commits."""
-_DIRECT = ("fed-bank", "backup", "followed", "moments", "slot", "subscriber", "standby", "scheduled")
+_DIRECT = ("operator", "fed-bank", "backup", "followed", "moments", "slot", "subscriber", "standby", "scheduled")
 WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | {"loads": 1.0, "imports": 1.0}
 """How often clients use a connection. A COPY needs one, and some workloads need the session itself."""
 _RIVALS = (

@@ -8,19 +8,19 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import count, pairwise
 from random import Random
 from typing import Final, NamedTuple
 
-from shardforge.sim.clients import Client, copy_in, rows_of, succeeds
+from shardforge.scheduler.waiting import Signal
+from shardforge.sim.clients import Client, copy_in, execute_all, rows_of, succeeds
 from shardforge.sql.copy.binary import HEADER, TRAILER
 from shardforge.sql.session.session import Session
 
 ROWS: Final = (5, 40)
-READS_MAX: Final = 20
-READ_PAUSE_SECONDS_MAX: Final = 0.005
+READS_MAX: Final = 10
+READ_PAUSE_SECONDS_MAX: Final = 0.02
 PAUSE_SECONDS_MAX: Final = 1.0
 
 
@@ -105,19 +105,18 @@ class Imports:
         self._numbers = count()
         self._tables: list[str] = []
         self._is_proven = False
-        self._loading = asyncio.Event()
+        self._is_working = False
+        self._work_begins = Signal()
 
     async def prepare(self, session: Session) -> None:
         """The objects that the tables use."""
         if await rows_of(session, "SELECT to_regclass('shelf') IS NULL") == [(True,)]:
-            for statement in ("BEGIN", *_SCHEMA, "COMMIT"):
-                await session.execute(statement)
+            await execute_all(("BEGIN", *_SCHEMA, "COMMIT"), session)
 
     async def step(self, client: Client) -> None:
-        """The first client imports. Readers would cost most of a run, so they come only while rows are loaded."""
+        """The first client imports. Readers would cost most of a run, so they come only amid its statements."""
         if client.number:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._loading.wait(), PAUSE_SECONDS_MAX)
+            if self._is_working or await self._work_begins.wait(PAUSE_SECONDS_MAX):
                 await client.attempt(partial(self._read, client.random))
             return
         await asyncio.sleep(client.random.uniform(0, PAUSE_SECONDS_MAX))
@@ -129,18 +128,19 @@ class Imports:
 
     async def _read(self, random: Random, session: Session) -> None:
         for _ in range(READS_MAX):
-            if not self._loading.is_set():
+            if not self._is_working:
                 return
             if (found := await rows_of(session, "SELECT sum(id) FROM shelf")) != [(6,)]:
                 self._wrong.append(f"a reader beside a load has found {found}")
             await asyncio.sleep(random.uniform(0, READ_PAUSE_SECONDS_MAX))
 
-    async def _beside_readers(self, load: Awaitable[bool]) -> bool:
-        self._loading.set()
+    async def _beside_readers(self, statement: Awaitable[bool]) -> bool:
+        self._is_working = True
+        self._work_begins.send()
         try:
-            return await load
+            return await statement
         finally:
-            self._loading.clear()
+            self._is_working = False
 
     async def _import(self, table: str, random: Random, session: Session) -> None:
         form, default = random.choice(("text", "csv", "binary")), random.choice(list(DEFAULTS))
@@ -176,7 +176,7 @@ class Imports:
             await check(command)
         for migration, sqlstate in random.sample(list(MIGRATIONS.items()), random.randint(0, 4)):
             for statement in migration.format(t=table, index=a.index).split("; "):
-                if await succeeds(session, statement, sqlstate) and sqlstate:
+                if await self._beside_readers(succeeds(session, statement, sqlstate)) and sqlstate:
                     self._wrong.append(f"{statement} has not failed")
             if sqlstate and in_block:
                 return

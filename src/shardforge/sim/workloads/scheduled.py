@@ -1,13 +1,15 @@
 """The cluster backs itself up beside transfers, through every fault, to a place that is slow, away or hung at times.
 
-Afterwards the backups must go on by themselves, and no short fault may have cost a moment. What the controller lists
-must be there, and restore to a committed state. A RESET of the destination must release all old versions.
+Afterwards the backups must go on by themselves, and no short fault may have cost a moment, or a full backup.
+What the controller lists must be there, and restore to a committed state.
+A RESET of the destination must release all old versions.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from fnmatch import fnmatch
 from functools import partial
 from itertools import count, pairwise
 from random import Random
@@ -19,6 +21,7 @@ from shardforge.backup.blocks import Codec
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
+from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.schedule.record import RECORD_KEY, Record, decode_record
 from shardforge.backup.schedule.rules import GRACE_SECONDS
 from shardforge.backup.schedule.series import spans_of
@@ -26,12 +29,14 @@ from shardforge.backup.state import moment_of
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim.clients import Client
-from shardforge.sim.workloads.backups import ACCOUNTS, BackedUp, MemoryPlace, on_this_thread, operator
+from shardforge.sim.workloads.backups import BackedUp, MemoryPlace, on_this_thread, operator
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
 from shardforge.txn.store import Store
 
 DESTINATION = "s3://simulated"
+END_SCHEDULE = "ALTER SYSTEM RESET backup.destination"
+EVERY_SECONDS = (1, 1, 7)
 OUTAGE_SECONDS = (0.1, 3.0)
 DELAY_SECONDS_MAX = 0.005
 FULL_SECONDS = 2.0
@@ -50,6 +55,10 @@ class FlakyPlace(MemoryPlace):
         """Writes fail if their names end with this, unless it is empty."""
         self.full_seconds = 0.0
         """A file of a full backup beside the others takes so long."""
+        self.fulls: dict[str, Started] = {}
+        """The full backups that were begun beside the others."""
+        self.written: set[str] = set()
+        """The names of all objects that somebody has tried to write."""
         self._delay = partial(random.uniform, 0.0, DELAY_SECONDS_MAX)
         self._tokens = count()
         self._objects[HEADER] = msgspec.json.encode(_HEADER)
@@ -65,6 +74,11 @@ class FlakyPlace(MemoryPlace):
         place._objects = self._objects
         return Archive(place, _HEADER, Codec(), on_this_thread, process=operator())
 
+    def fail(self, random: Random) -> None:
+        """Be away or hang for a while."""
+        end = asyncio.get_running_loop().time() + random.uniform(*OUTAGE_SECONDS)
+        self.away_until, self.hung_until = random.choice(((end, 0.0), (0.0, end)))
+
     async def _reach(self) -> None:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(self._delay())
@@ -73,15 +87,15 @@ class FlakyPlace(MemoryPlace):
         if loop.time() < self.away_until:
             raise StorageError("the place is away")
 
-    def _is_beside(self, backup: str) -> bool:
-        started = self._objects.get(f"{backup}/started")
-        return started is not None and msgspec.json.decode(started, type=Started).beside
-
     async def put(self, name: str, data: bytes) -> None:
         """Store an object. The answer may be lost afterwards."""
         if self.refused and name.endswith(self.refused):
             raise StorageError("the place refuses that", "42501")
-        if name.endswith(".sfb") and self._is_beside(name.partition("/")[0]):
+        self.written.add(name)
+        backup, _, file = name.partition("/")
+        if file == "started" and (started := msgspec.json.decode(data, type=Started)).beside:
+            self.fulls[backup] = started
+        if file.endswith(".sfb") and backup in self.fulls:
             loop = asyncio.get_running_loop()
             began = loop.time()
             while loop.time() < began + self.full_seconds:  # noqa: ASYNC110 - a scene may move the end
@@ -100,6 +114,11 @@ class FlakyPlace(MemoryPlace):
         await self._reach()
         return await super().get(name)
 
+    async def part(self, name: str, start: int, length: int) -> bytes:
+        """Return `length` bytes of an object from `start` on."""
+        await self._reach()
+        return await super().part(name, start, length)
+
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
         """List the objects whose names have the prefix, from `start` on, with their sizes."""
         await self._reach()
@@ -111,51 +130,62 @@ class FlakyPlace(MemoryPlace):
         await super().delete(names)
 
 
+async def set_schedule(every_seconds: int, keep: str, session: Session) -> None:
+    """Have the controller back up to the place."""
+    for key, value in (("every", f"{every_seconds}s"), ("keep", keep), ("destination", DESTINATION)):
+        await session.execute(f"ALTER SYSTEM SET backup.{key} = '{value}'")
+
+
 class Scheduled(BackedUp):
     """Transfers and restores, while the controller makes the backups."""
 
     def __init__(self) -> None:
         super().__init__()
         self._place: FlakyPlace | None = None
-        self._is_set = False
+        self._wait_seconds = WAIT_SECONDS
         self._verdict: list[str] | None = None
 
     async def step(self, client: Client) -> None:
-        """A transfer; now and then a fault of the place, or a restore."""
+        """The first step sets the schedule."""
         if self._place is None:
-            self._place = FlakyPlace(client.places, client.random)
+            self._place, self._time = FlakyPlace(client.places, client.random), client.time
             self._place.full_seconds = FULL_SECONDS
             self._archive = self._place.steady_archive()
-        chance = client.random.random()
-        if client.number == 0 and not self._is_set:
-            await client.attempt(self._set)
-        elif client.number == 0 and chance < 0.04:
-            end = asyncio.get_running_loop().time() + client.random.uniform(*OUTAGE_SECONDS)
-            self._place.away_until, self._place.hung_until = (end, 0.0) if chance < 0.02 else (0.0, end)
-        elif client.number == 1 and chance < 0.1:
-            await self._hurried(client, self._restore(client))
-        else:
-            source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)
-            await client.attempt(lambda session: self._transfer(client.time, session, source, target))
+            self._wait_seconds *= client.patience
+            await client.insist(partial(set_schedule, client.random.choice(EVERY_SECONDS), "30d"))
+        await super().step(client)
 
-    async def _set(self, session: Session) -> None:
-        await session.execute("ALTER SYSTEM SET backup.every = '1s'")
-        await session.execute(f"ALTER SYSTEM SET backup.destination = '{DESTINATION}'")
-        self._is_set = True
+    async def _operate(self, client: Client) -> None:
+        if self._place is not None and client.random.random() < 0.25:
+            self._place.fail(client.random)
 
     async def judge(self, session: Session) -> list[str]:
-        """Check the schedule, end it, and check what was restored."""
-        if not self._is_set:
-            await self._set(session)
+        """Check the schedule and what was restored, and end the schedule."""
         if self._verdict is None:
-            self._verdict = await self._judge_schedule(session)
-        await session.execute("ALTER SYSTEM RESET backup.destination")
-        return self._verdict + await _judge_release(session) + await super().judge(session)
+            self._verdict = await self._judge_schedule(session) or self._given_up() + await super().judge(session)
+        await session.execute(END_SCHEDULE)
+        return self._verdict + await _judge_release(session)
+
+    async def _back_up_a_dump(self, session: Session) -> Timestamp:
+        moment = await self._dump(session)
+        await back_up_now(session.instance)
+        return moment
+
+    def _given_up(self) -> list[str]:
+        """A full backup that has got as far as a file goes on after each interruption, and no other one replaces it."""
+        assert self._place is not None, "a client has made it"
+        written = self._place.written
+        return [
+            f"the full backup {name} was given up"
+            for (name, started), (_, later) in pairwise(sorted(self._place.fulls.items()))
+            if f"{name}/manifest" not in written and any(fnmatch(one, f"{name}/*.sfb") for one in written)
+            if later.wanted.until - started.wanted.since < GRACE_SECONDS * 1e6 and not self._time.misled
+        ]
 
     async def _judge_schedule(self, session: Session) -> list[str]:
-        record = await _record_after(session, await session.instance.store.coordinator.oracle.next())
+        record = await _record_after(session, await session.coordinator.oracle.next(), self._wait_seconds)
         if record is None:
-            return [f"no backup was made for {WAIT_SECONDS:g} s without faults"]
+            return [f"no backup was made for {self._wait_seconds:g} s without faults"]
         there = spans_of([one for one in await self._archive.backups() if not one.beside])  # as a standby needs them
         wrong = [
             f"the moments from {before[1]} to {after[0]} are missing"
@@ -175,9 +205,9 @@ class Scheduled(BackedUp):
         return wrong
 
 
-async def _record_after(session: Session, timestamp: Timestamp) -> Record | None:
+async def _record_after(session: Session, timestamp: Timestamp, seconds: float) -> Record | None:
     """The controller's record, as soon as it tells of a later backup."""
-    for _ in range(int(WAIT_SECONDS * 2)):
+    for _ in range(int(seconds * 2)):
         row = await session.instance.store.coordinator.read_latest(RECORD_KEY)
         if row is not None and (record := decode_record(row)).newest > timestamp:
             return record
@@ -189,7 +219,8 @@ async def _judge_release(session: Session) -> list[str]:
     store, kept = session.instance.store, list[str]()
     assert isinstance(store, Store), "the judge writes"
     for _ in range(int(WAIT_SECONDS * 2)):
-        kept = [name for name, row in (await store.protected_timestamps.rows()).items() if row.versions]
+        rows = await store.protected_timestamps.rows()
+        kept = [name for name, row in rows.items() if row.versions and name.startswith(_HEADER.place)]
         if not kept:
             return []
         await asyncio.sleep(0.5)

@@ -17,6 +17,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from shardforge import limits
 from shardforge.errors import QueryError, StorageError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.rpc.peers import PeerGroup
@@ -66,7 +67,7 @@ if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 
-_OID_BATCH: Final = 64
+_OID_BATCH: Final = limits.declare(__name__, "_OID_BATCH", 64, small=2)
 _TIMES_A_TURN: Final = 200
 
 

@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 
+from shardforge import limits
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import INFINITY, Timestamp
@@ -30,7 +31,7 @@ from shardforge.shard.timeline.horizon import PROTECTED_START, ProtectedTimestam
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
-TICK_SECONDS: Final = 5.0
+TICK_SECONDS: Final = limits.declare(__name__, "TICK_SECONDS", 5.0, small=1.0)
 """How often the controller looks for rows that have expired or ended."""
 OF_SLOT: Final = "slot "
 """The names of the rows of replication slots begin so. They end with their slots, and not at a time."""

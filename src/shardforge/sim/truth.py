@@ -1,0 +1,102 @@
+"""Checks that hold for the tables of every workload."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from shardforge.errors import ConsensusError
+from shardforge.ids import Timestamp
+from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
+from shardforge.sim.clients import rows_of, succeeds
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.stored_rows import stored_rows
+from shardforge.sql.ddl.integrity.findings import Finding
+from shardforge.sql.session.background.integrity import IntegrityCheck
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.session import Session
+from shardforge.sql.stored.copied_pairs import Keys
+from shardforge.sql.stored.numbers import Numbers
+from shardforge.txn.coordinator import Isolation
+
+POLL_SECONDS = 0.1
+_NUMBER_AT = {b"r": slice(1, 5), b"h": slice(3, 7)}
+"""Where keys have their table's number. Behind a shard key, only the table's definition finds it."""
+_NO_TABLE = 0xFFFFFFFF
+
+Dump = dict[str, list[str]]
+"""The rows of tables as sorted texts, by the tables' names."""
+
+
+async def texts_of(session: Session, table: str) -> list[str]:
+    """One table's part of a dump."""
+    return sorted(text for (text,) in await rows_of(session, f"SELECT whole::text FROM ONLY {table} whole"))
+
+
+async def dump(session: Session) -> tuple[Timestamp, Dump]:
+    """The database at one timestamp. As in pg_dump, locks keep the definitions."""
+    while True:
+        await session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        names = sorted(table.name for table in session.catalog.tables() if not table.temporary_session)
+        if await succeeds(session, f"LOCK {', '.join(names)} IN ACCESS SHARE MODE", "42P01"):
+            break
+        await session.execute("ROLLBACK")
+    tables = {name: await texts_of(session, name) for name in names}
+    timestamp = await session.transaction().read_timestamp()
+    await session.execute("COMMIT")
+    return timestamp, tables
+
+
+async def differences(truth: Dump, session: Session) -> list[str]:
+    """How the tables of a copy differ from a dump."""
+    return [
+        f"a copy of {table} has {len(found)} rows for {len(rows)}, and differs in {sorted({*rows} ^ {*found})[:2]}"
+        for table, rows in truth.items()
+        if (found := await texts_of(session, table)) != rows
+    ]
+
+
+def broken(findings: Iterable[Finding]) -> list[str]:
+    """The violations among the findings of `cluster verify --constraints`."""
+    return [str(finding) for finding in findings if finding.state == "broken"]
+
+
+async def broken_constraints(session: Session) -> list[str]:
+    """Check all constraints and indexes of a cluster. Raises 57P03 while a fault keeps one from being checked."""
+    check = IntegrityCheck(session.instance)
+    await check.run()
+    if unchecked := [finding for finding in check.findings if finding.state == "unchecked"]:
+        raise ConsensusError(str(unchecked[0]))
+    return broken(check.findings)
+
+
+async def leftovers(instance: Instance) -> list[str]:
+    """Wait for the purge. Afterwards every stored row must be of a table."""
+    coordinator, catalog = instance.store.coordinator, instance.catalog
+    while any(await stored_rows(coordinator, codec.DROPPED_PREFIX)):  # noqa: ASYNC110 - the controller tells nobody
+        await asyncio.sleep(POLL_SECONDS)
+    tables = [(table, table) for one in catalog.databases() for table in catalog.current(one.name).tables()]
+    keys = Keys(tables, Numbers({}))
+    left = [key for key in await _stored_keys(instance) if keys.key(key) is None]
+    return [f"{len(left)} rows of no table are left, such as {left[0].hex()}"] if left else []
+
+
+async def unreserved_numbers(session: Session) -> list[str]:
+    """At no time may rows be stored under a number that a new table can still get."""
+    highest = max(map(_table_number, await _stored_keys(session.instance)), default=0)
+    counter = await session.coordinator.read_latest(codec.OID_COUNTER)
+    is_reserved = not highest or (counter is not None and highest < codec.decode_int(counter))
+    return [] if is_reserved else [f"rows are stored under the number {highest}, which a new table can get"]
+
+
+async def _stored_keys(instance: Instance) -> list[bytes]:
+    reader = instance.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
+    try:
+        chunks = reader.scan(KEY_SPACE_START, META_START)
+        return [key async for chunk in chunks for key, _ in chunk if _table_number(key) != _NO_TABLE]
+    finally:
+        await reader.rollback()
+
+
+def _table_number(key: bytes) -> int:
+    return int.from_bytes(key[_NUMBER_AT.get(key[:1], slice(0))])

@@ -1,0 +1,63 @@
+"""An operator sends commands to any node. A fault may fail each one, but none may find anything broken."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+from shardforge.errors import DatabaseError
+from shardforge.node.admin import LOCKS, MOVE, SCATTER, STATUS
+from shardforge.node.controller.consistency_check import VERIFY
+from shardforge.node.integrity import BEGIN_CHECK, POLL_CHECK
+from shardforge.node.safety import CHECK_STOP, MAY_STOP
+from shardforge.sim import truth
+from shardforge.sim.clients import Client
+from shardforge.sql.session.session import Session
+
+PAUSE_SECONDS_MAX = 6.0
+
+
+class Operator:
+    """The commands that stop no node. Restarts, replacements, splits and merges are among the faults."""
+
+    def __init__(self) -> None:
+        self._wrong: list[str] = []
+
+    async def prepare(self, session: Session) -> None:
+        """It has only the tables of other workloads."""
+
+    async def step(self, client: Client) -> None:
+        """Read the metrics and the status, and send one command."""
+        await asyncio.sleep(client.random.uniform(0, PAUSE_SECONDS_MAX))
+        client.read_metrics()
+        try:
+            await self._command(client, json.loads(await client.command(STATUS, b"")))
+        except DatabaseError as error:
+            if error.sqlstate == "XX000":
+                self._wrong.append(f"an operator was told {error!r}")
+
+    async def _command(self, client: Client, status: dict[str, Any]) -> None:
+        chance, choice = client.random.random(), client.random.choice
+        shards, nodes = ([one["id"] for one in status[key]] or [1] for key in ("shards", "nodes"))
+        if chance < 0.3:
+            if not (compared := await client.command(VERIFY, choice(shards)))["equal"]:
+                self._wrong.append(f"replicas differ: {compared}")
+        elif chance < 0.4:
+            check = await client.command(BEGIN_CHECK, None)
+            while not (progress := await client.command(POLL_CHECK, (*check, 0))).done:
+                continue
+            self._wrong += truth.broken(progress.findings)
+        elif chance < 0.5:
+            self._wrong += (await client.attempt(truth.unreserved_numbers)).value or []
+        elif chance < 0.7:
+            await client.command(MOVE, (choice(shards), choice(nodes), choice(nodes)))
+        elif chance < 0.8:
+            await client.command(SCATTER, ("shardforge", "public", ""))
+        else:
+            await client.command(LOCKS, b"")
+            await client.command(choice((MAY_STOP, CHECK_STOP)), None)
+
+    async def judge(self, session: Session) -> list[str]:
+        """Check every constraint and index, also those that were restored."""
+        return self._wrong + await truth.broken_constraints(session)
