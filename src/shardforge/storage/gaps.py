@@ -40,6 +40,8 @@ class Gaps:
         self._gaps: list[Gap] = []
         self._starts: list[bytes] = []
         self._notes = 0
+        self.is_paused = False
+        """Whether a thread is writing the engine. No gap is noted meanwhile."""
 
     def after(self, start: bytes, timestamp: int) -> bytes:
         """Where a scan at `timestamp` that would begin at `start` may begin."""
@@ -81,7 +83,7 @@ class Gaps:
         if behind > first and gaps[behind - 1].end > end:
             behind -= 1
             end = gaps[behind].start
-        if start < end:
+        if start < end and not self.is_paused:
             self._notes += 1
             self._replace(first, behind, [Gap(start, end, timestamp, self._notes, self._notes)])
 

@@ -84,7 +84,7 @@ class CacheMemory:
 class NewestCache:
     """Newest versions by user key. Not for use by several threads."""
 
-    __slots__ = ("_memory", "old", "writes", "young")
+    __slots__ = ("_memory", "is_paused", "old", "writes", "young")
 
     def __init__(self, memory: CacheMemory) -> None:
         self.young: KeyTable[Entry] = KeyTable()
@@ -92,6 +92,8 @@ class NewestCache:
         self._memory = memory
         self.writes = 0
         """Versions applied so far; names the state that a `fill` was read from."""
+        self.is_paused = False
+        """Whether a thread is writing the engine. What is read from it meanwhile is not remembered."""
         memory.share(self)
 
     def get(self, key: bytes) -> Entry | None:
@@ -124,7 +126,7 @@ class NewestCache:
 
     def fill(self, key: bytes, entry: Entry, as_of: int) -> None:
         """Remember what the engine had when `writes` was `as_of`; ignored if versions came since."""
-        if as_of == self.writes and key not in self.young:
+        if as_of == self.writes and not self.is_paused and key not in self.young:
             self.old.pop(key)
             self._add(key, entry)
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -25,18 +28,19 @@ from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.large_values import AHEAD_END, STUBS_END
+from shardforge.txn.bulk.streaming import stream
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from tests.stores import LoneStore, open_store
+from tests.three_nodes import until
 
 KEYS = [b"h\x00\x00a", b"h\x00\x00b"]
 LARGE = bytes(range(256)) * (STEP_BYTES // 128)
 
 
-async def commit(store: LoneStore, values: dict[bytes, bytes]) -> None:
+async def commit(store: LoneStore, values: dict[bytes, bytes | None]) -> None:
     transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
     await transaction.lock(sorted(values), LockStrength.UPDATE, WaitPolicy.BLOCK)
-    for key, value in values.items():
-        transaction.put(key, value)
+    transaction.put_all(list(values.items()), ())
     await transaction.commit()
 
 
@@ -211,3 +215,45 @@ async def test_a_scan_reads_large_values_one_by_one(tmp_path: Path, reverse: boo
 )
 def test_only_what_can_be_cut_is_cut(sizes: list[int], fits: bool) -> None:
     assert fits_one_command([(b"%d" % number, bytes(size)) for number, size in enumerate(sizes)]) is fits
+
+
+@pytest.mark.interpreted
+async def test_a_commit_stays_visible_while_a_thread_turns_its_intents_into_versions(tmp_path: Path) -> None:
+    """The reads before the write refill the row cache, the gaps and the kept iterators. None may hide the version."""
+    keys, loop, seen = [b"h\x00\x00%03d" % number for number in range(100)], asyncio.get_running_loop(), []
+    key, span = keys[50], (keys[0], keys[-1])
+
+    async def read() -> None:
+        leader.fetch([key])
+        reader = store.coordinator.begin(Isolation.READ_COMMITTED)
+        scanned = [found async for chunk in reader.scan(*span) for found, _ in chunk]
+        await reader.rollback()
+        seen.append((scanned, await store.coordinator.read_latest(key) == LARGE))
+
+    def write(*arguments) -> None:
+        is_resolving = threading.current_thread() is not threading.main_thread() and transaction.committed
+        if is_resolving:
+            asyncio.run_coroutine_threadsafe(read(), loop).result()
+        database.write(*arguments)
+        if is_resolving:
+            asyncio.run_coroutine_threadsafe(read(), loop).result()
+
+    directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
+    store = await open_store(directory, Config(), SystemClock(), blocking)
+    leader = store.coordinator.router.shard_of(key).leader
+    await commit(store, dict.fromkeys(keys, b"old"))
+    await commit(store, dict.fromkeys(keys))
+    await read()
+    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
+    await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+    transaction.put(key, LARGE)
+    await stream(store.coordinator, transaction)
+    database = leader.engine._database
+    with patch.object(leader.engine, "_database", Mock(wraps=database, write=write)):
+        await transaction.commit()
+        await until(lambda: not leader.pending.commits)
+    await store.close()
+    blocking.close()
+    directory.close()
+    assert seen[0] == ([], False)
+    assert seen[-2:] == [([key], True)] * 2

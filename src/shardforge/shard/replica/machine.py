@@ -199,13 +199,16 @@ class StateMachine:
         writes = self._batch(application, index)
         self._announce(application, index, writes)
         if application.has_pieces or _is_large(writes):  # a piece is synced
+            # Readers run before `_written`. One that finds an intent gone must find its version, so it asks the engine.
+            self.cache.forget([version[0] for version in application.versions])
+            self.gaps.wrote(application.versions)
             steps = self.engine.write_in_steps(writes)
-            self.writing_in_steps = True
+            self.writing_in_steps = self.cache.is_paused = self.gaps.is_paused = True
             try:
                 while await self._blocking.run(lambda: next(steps, _LAST)) is not _LAST:
                     pass
             finally:
-                self.writing_in_steps = False
+                self.writing_in_steps = self.cache.is_paused = self.gaps.is_paused = False
         else:
             self.engine.write(writes)
         self._written(application, index)

@@ -196,13 +196,16 @@ class RocksEngine(RocksReader):
 
     def _write(self, writes: rocksdict.WriteBatch, batch: Sequence[Write]) -> None:
         """Write RocksDB's copy of a batch."""
+        self._is_writing = True
         try:
             self._database.write(writes, _LOGGED if self._logged else _UNLOGGED)
         except Exception as error:
             if self._logged:  # a failed write to the log stops RocksDB without being counted, so `write_rate` must ask
                 self._logged, self._errors = False, -1
             raise self._failure(error, "write data") from error
-        self._cursors = []
+        finally:
+            self._cursors = []
+            self._is_writing = False
         if self._recent.note(batch):  # only now, or a flush on another thread might seem to cover it
             self._recent.close_segment(self._unflushed_entries())
         self._shared.relieve()

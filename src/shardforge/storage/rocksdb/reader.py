@@ -65,6 +65,8 @@ class RocksReader:
         self._cursors: list[Any] = []
         """Iterators over the present state for `first` and `walk`, which put them back. A write leaves the list to
         whoever has it and begins another: so one of an older state never comes back, whatever thread has it."""
+        self._is_writing = False
+        """Whether a write is under way. Other threads may see it already, but not through a kept iterator."""
         self._cleared = 0
         """How many spans were removed, and how many of them before the last flush began."""
         self._flushed = 0
@@ -129,6 +131,8 @@ class RocksReader:
         return found
 
     def _brief_cursor(self, kept: list[Any]) -> Any:
+        if self._is_writing or kept is not self._cursors:
+            return self.iterator(self._brief)
         try:
             return kept.pop()
         except IndexError:

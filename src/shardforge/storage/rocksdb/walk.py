@@ -52,7 +52,7 @@ class RocksWalk:
 
     def is_current(self) -> bool:
         """Whether nothing has been written since the walk was made."""
-        return self._kept is self._engine._cursors
+        return not self._engine._is_writing and self._kept is self._engine._cursors
 
     def close(self) -> None:
         """Give the iterator back for the next walk, if it is one that the engine keeps."""
