@@ -137,3 +137,14 @@ async def test_rows_that_a_subquery_could_not_keep_do_not_add_up_over_its_execut
         session.context().work_memory = 40_000
         query = "SELECT sum((SELECT n FROM t WHERE n + g = 300)) FROM generate_series(1, 20) g"
         assert await run(session, query) == [(5790,)]
+
+
+@pytest.mark.interpreted
+async def test_a_sort_that_spills_draws_each_random_key_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shardforge.sql.execute.operators.sorting.TOP_ROWS_MAX", 10)
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE EXTENSION tsm_system_rows")
+        await run(session, "CREATE TABLE t AS SELECT generate_series(1, 2500) n")
+        session.context().work_memory = 10_000
+        assert len(set(await run(session, "SELECT n FROM t TABLESAMPLE system_rows(2400)"))) == 2400

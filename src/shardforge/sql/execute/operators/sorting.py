@@ -9,7 +9,7 @@ from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import parts, yield_point
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, chunks
@@ -267,7 +267,8 @@ class Sort(Operator):
         self._source = source
         self._order = Order(keys, source.layout)
         self._top = None if top is None else compiled_top(top)
-        self._first = None if top is None else _FirstRows(source, keys)
+        self._is_volatile = any(walk.is_volatile(key.expression) for key in keys)
+        self._first = _FirstRows(source, keys) if top is not None or self._is_volatile else None
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -278,6 +279,8 @@ class Sort(Operator):
     async def ordered(self, run: Run, account: Account) -> Iterator[list[Row]]:
         """The batches of one execution."""
         wanted = None if self._top is None else first_rows(self._top, run)
+        if wanted is None and self._is_volatile:  # a merge of spilled rows would compute their keys again
+            wanted = ALL_ROWS
         if wanted is not None and self._first is not None:
             return await self._first.of(self._source.open(run), wanted, run, account)
         found = await self._order.of_all(self._source.open(run), run, account)
