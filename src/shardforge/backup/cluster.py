@@ -22,7 +22,7 @@ from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
 NO_WORKER = "53400"
 """The SQLSTATE of a page for which the node has no worker now. It is sent again until there is one."""
-PROTECTION_SECONDS = limits.declare(__name__, "PROTECTION_SECONDS", 900.0, small=5.0)
+PROTECTION_SECONDS = limits.declare(__name__, "PROTECTION_SECONDS", 900.0, small=4.0)
 """How long old versions are kept for a backup that is not heard of."""
 DELETIONS_SECONDS = 35 * 86400.0
 """How long deleted keys are remembered for the next backup."""

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from shardforge import limits
 from shardforge.backup.borrowing import hold_borrowed
 from shardforge.backup.by_workers import FileLanding, FilePages
 from shardforge.backup.cluster import (
@@ -63,7 +64,7 @@ RESTORE_SECONDS: Final = 3600.0
 """How long what was restored stays without more coming."""
 NOTED_SECONDS: Final = 3.0
 """How often it is written down how far a restore is."""
-TICK_SECONDS: Final = 30.0
+TICK_SECONDS: Final = limits.declare(__name__, "TICK_SECONDS", 30.0, small=1.0)
 FINISHED_NOTICE: Final = (
     "the same restore was finished before: nothing is done now. Drop what it made to restore again."
 )

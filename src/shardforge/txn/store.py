@@ -116,6 +116,8 @@ class Store:
             "locks_held": sum(len(leader.locks) for leader in leaders.led.values()),
             "locks_waiting": sum(leader.locks.waiting for leader in leaders.led.values()),
             "locks_lost_total": leaders.counters.locks_lost,
+            "streamed_writes_total": leaders.counters.streamed_writes,
+            "remote_filter_pages_total": leaders.counters.remote_filter_pages,
             "roll_calls_total": leaders.counters.reclaims,
             "timestamp_requests_total": self.services.authority.requests,
             "replica_reads_total": self.client.replica_reads,

@@ -12,6 +12,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.chunks import CHUNK, sorted_keys
@@ -29,6 +30,8 @@ STREAM_SIZE: Final = 32 << 20
 """Beyond this many bytes, writes become intents. It is the default of `sql.transaction_stream_size`."""
 STREAM_PART: Final = 4
 """They do so too when they take a quarter of the memory that is left."""
+STREAM_SIZE_MAX: Final = limits.declare(__name__, "STREAM_SIZE_MAX", 1 << 50, small=2 * WRITE_BYTES)
+"""This bounds the setting, which cannot go below a megabyte."""
 LOCKS_PART: Final = 8
 """One transaction's keys may take an eighth of the memory that is left."""
 LOCKS_MIN: Final = 10_000
@@ -47,7 +50,7 @@ class WriteMemory:
         """`limit`: bytes for all; `stream_size`: with more a transaction is large; `locks_max` 0: by the memory."""
         self._locks_max = locks_max
         self.limit = limit
-        self.stream_size = stream_size
+        self.stream_size = min(stream_size, STREAM_SIZE_MAX)
         self.used = 0
         self.budget = Budget()
         self.spill = SpillSpace()

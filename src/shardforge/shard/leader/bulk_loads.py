@@ -98,6 +98,7 @@ async def stream(leader: Leader, call: Stream) -> Granted:
         for key, value in call.writes:
             holder.streamed[key] = value is not None
         holder.streamed_bytes += size_of(call.writes)
+        leader.counters.streamed_writes += len(keys)
         await _logged(
             leader, Prepare(txn, Timestamp(0), leader.oracle.last, leader.term, call.anchor, call.writes), holder
         )

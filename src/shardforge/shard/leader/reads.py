@@ -245,6 +245,8 @@ class _Page:
         self._reverse: bool = call.reverse
         self._most: int = call.most
         self._passes = _filter_of(leader.sql.remote_filters, call.remote_filter)
+        if self._passes is not None:
+            leader.counters.remote_filter_pages += 1
         onward = self._passes.onward if isinstance(self._passes, Sieve) else None
         self._versions = VersionScan(call.timestamp, call.reverse, onward)
         self._walk: Walk | None = None

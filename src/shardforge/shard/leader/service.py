@@ -47,6 +47,8 @@ class TenureCounters:
         self.locks_lost = 0
         """Counts each missed reclaim, each death of a process with locks, and each commit aborted for its silence."""
         self.orphans_resolved = 0
+        self.streamed_writes = 0
+        self.remote_filter_pages = 0
 
 
 class Leaders:

@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set
@@ -35,7 +34,7 @@ from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan.table_changes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
-SCANS_MAX: Final = limits.declare(__name__, "SCANS_MAX", 32, small=1)
+SCANS_MAX: Final = 32
 """A referring table without an index is read for each of this many keys. More keys are looked for in one pass."""
 
 

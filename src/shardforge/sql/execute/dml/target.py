@@ -12,7 +12,6 @@ from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
@@ -40,7 +39,7 @@ from shardforge.txn.coordinator import LockStrength, WaitPolicy
 if TYPE_CHECKING:
     from shardforge.sql.execute.constraints.key_actions import Incoming
 
-ORDERED_ROWS_MAX: Final = limits.declare(__name__, "ORDERED_ROWS_MAX", 32, small=2)
+ORDERED_ROWS_MAX: Final = 32
 """Up to so many rows, foreign and deferrable keys are checked row by row, so that the first faulty row is reported."""
 
 

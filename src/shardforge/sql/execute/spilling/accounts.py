@@ -7,13 +7,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
+from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.budget import STEP_BYTES, WAIT_SECONDS, Budget
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Spill, SpillFile
+
+KEPT_BYTES_MAX: Final = limits.declare(__name__, "KEPT_BYTES_MAX", 1 << 50, small=300)
+"""An operator spills beyond this. A tiny `sql.work_memory` would also refuse the rows that cannot be spilled."""
 
 
 class Allowance:
@@ -136,6 +140,8 @@ class Account:
 
         It may keep only as much as the budget still has room for, so those who come later find some too.
         """
+        if self._size > KEPT_BYTES_MAX:
+            return True
         allowance = self._allowance
         if allowance.used > allowance.limit * 3 // 4 and self._size > allowance.limit // 32:
             return True
