@@ -216,9 +216,7 @@ class Archive:
         self.place = place
         self.header = header
         self.codec = codec
-        self.run = run
-        self.token = token
-        self.process = process or this_process()
+        self.run, self.token, self.process = run, token, process or this_process()
         self.unmergeable: dict[str, StorageError] = {}
         """Why a merge could not read some backups, by their folders. It does not try them again."""
         self._listing: Listing[Folder] = Listing()
