@@ -4,14 +4,19 @@ Whoever reads a statement, binds, plans or executes it goes over lists that are 
 places than anybody can find. So a timer looks at preemptible work now and then, and makes it yield where it is.
 It does so only in modules that say INTERRUPTIBLE, and only at the start of a function or the end of a loop:
 anywhere else the module may be amid a call of compiled code, which has no frame to tell that by.
+
+Each caller has to bear the stop too, because it may hold shared state half changed. It does so if it awaits, or if its
+module says INTERRUPTIBLE or CALLS_MAY_YIELD. A compiled caller has no frame, so a test checks what it imports.
 """
 
 from __future__ import annotations
 
 import signal
 import sys
+from collections.abc import Iterator
 from dis import opname
 from functools import partial
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
 from time import perf_counter, thread_time
 from types import FrameType
 from typing import Any, Final
@@ -29,32 +34,56 @@ GRACE_SECONDS: Final = 0.001
 
 _UNBROKEN: Final = ("<module>", "__del__", "__exit__", "close")
 """Functions in which nothing stops: an import holds a lock, and the others clean up."""
+_AWAITING: Final = ("SEND", "YIELD_VALUE", "RESUME")
+"""The instructions of an `await`. A coroutine is at one of the last two while an error is thrown through it."""
 
 
-def is_interruptible(names: dict[str, Any]) -> bool:
-    """The value of INTERRUPTIBLE in the module with these globals, or else in the nearest package around it."""
+def _says(names: dict[str, Any], flag: str) -> bool:
+    """The value of a flag in the module with these globals, or else in the nearest package around it."""
     package = names.get("__name__", "")
-    while "INTERRUPTIBLE" not in names:
+    while flag not in names:
         package = package.rpartition(".")[0]
         if package not in sys.modules:
             return False
         names = vars(sys.modules[package])
-    return bool(names["INTERRUPTIBLE"])
+    return bool(names[flag])
+
+
+def _instruction(frame: FrameType) -> str:
+    code, offset = frame.f_code.co_code, frame.f_lasti
+    while opname[code[offset]] == "CACHE":  # a caller may point at the data behind its instruction
+        offset -= 2
+    return opname[code[offset]]
+
+
+def _bears_a_stop(frame: FrameType) -> bool:
+    names, code = frame.f_globals, frame.f_code
+    if code.co_name in _UNBROKEN:
+        return False
+    if not names.get("__name__", "").startswith("shardforge."):  # libraries and generated code hold no state of a node
+        return True
+    if code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) and _instruction(frame) in _AWAITING:
+        return True
+    return _says(names, "INTERRUPTIBLE") or _says(names, "CALLS_MAY_YIELD")
+
+
+def objections(frame: FrameType) -> Iterator[FrameType]:
+    """The frames of a stack that forbid a stop, from this innermost one outwards."""
+    step = _instruction(frame)
+    is_between_calls = step == "RESUME" or "JUMP_BACKWARD" in step
+    is_cleaning_up = sys.exception() is not None  # a cancellation would cut that short
+    if not is_between_calls or is_cleaning_up or not _says(frame.f_globals, "INTERRUPTIBLE"):
+        yield frame
+    below: FrameType | None = frame
+    while below is not None:
+        if not _bears_a_stop(below):
+            yield below
+        below = below.f_back
 
 
 def may_stop(frame: FrameType) -> bool:
     """Whether others may run, or a cancellation may be raised, where the frame is."""
-    step = opname[frame.f_code.co_code[frame.f_lasti]]
-    if not is_interruptible(frame.f_globals) or (step != "RESUME" and "JUMP_BACKWARD" not in step):
-        return False
-    if sys.exception() is not None:  # a cancellation would keep it from cleaning up
-        return False
-    below: FrameType | None = frame
-    while below is not None:
-        if below.f_code.co_name in _UNBROKEN:
-            return False
-        below = below.f_back
-    return True
+    return not any(objections(frame))
 
 
 class Alarm:

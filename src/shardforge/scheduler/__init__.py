@@ -8,3 +8,5 @@ The other modules are containers that no single call walks, copies or frees for 
 Invariant: work yields only where it shares nothing half changed.
 Work under `run_or_decline` never yields: it is declined.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it runs the work that yields

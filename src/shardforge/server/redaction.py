@@ -14,6 +14,8 @@ from typing import Final
 
 from shardforge.sql.parse.lexemes import constants_and_comments
 
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway
+
 SHOWN_MAX: Final = 10_000
 """The most characters of a text that are shown."""
 

@@ -12,6 +12,8 @@ from shardforge.server.redaction import SHOWN_MAX, redacted
 from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.parse.libpg_query import normalize
 
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway
+
 _BEGINNING: Final = 2000
 """A text beyond `SHOWN_MAX` is known by this many characters."""
 _TOKEN: Final = re.compile(r'("(?:[^"]|"")*+")|([\w$]++|[^\s;])')

@@ -11,3 +11,5 @@ Invariants:
   It also fails if a lock, pending commit, intent or record is left, or if READ COMMITTED gets 40001
 without a missed reclaim.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it stands in for clients

@@ -34,4 +34,5 @@ def test_workloads_pass_under_faults_and_the_alarm(workload: str) -> None:
 @pytest.mark.interpreted
 def test_an_alarm_that_stops_a_leader_amid_its_steps_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shardforge.shard, "INTERRUPTIBLE", True, raising=False)
+    monkeypatch.setattr(shardforge, "CALLS_MAY_YIELD", True, raising=False)
     assert_noticed(by="during iteration", minutes=0.05, workload="bank", faults=(), nodes=1, alarm=True)

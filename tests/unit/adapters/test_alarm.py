@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 import sys
 from collections.abc import Iterator
+from functools import partial
 from time import perf_counter, thread_time
 
 import pytest
 
 from shardforge.adapters import alarm
 from shardforge.scheduler import slices, yielding
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, run_script, running_node, session_of
 
 SOURCE = """
 def endless(over):
@@ -21,6 +23,12 @@ def endless(over):
 
 def calling(function):
     return function()
+
+async def computing(function):
+    return function()
+
+async def awaiting(function):
+    return await function()
 """
 LONG_SECONDS = 10 * (alarm.LOOK_SECONDS + alarm.GRACE_SECONDS)
 
@@ -86,6 +94,46 @@ async def test_nobody_runs_amid_what_relies_on_that(name, way):
     working = asyncio.ensure_future(yielding.run_preemptible(ways[way]))
     await asyncio.sleep(0)
     assert working.done()
+
+
+@pytest.mark.parametrize(("caller", "bears_it"), [("sql.catalog.x", False), ("sql.session.preparing.x", True)])
+@pytest.mark.parametrize("how", ["computing", "awaiting"])
+async def test_every_caller_has_to_await_or_to_bear_the_stop(caller, bears_it, how):
+    planner, stops = module("sql.plan.x"), bears_it or how == "awaiting"
+    outer, inner = module(caller)[how], planner["computing" if how == "awaiting" else "calling"]
+    for _ in range(100):  # Python replaces the instructions of a function that has run often
+        await outer(lambda: inner(bool))
+    others, until = [], thread_time() + LONG_SECONDS * (100 if stops else 1)
+    work = partial(planner["endless"], lambda: others or thread_time() > until)
+    working = asyncio.ensure_future(yielding.preemptible(outer(lambda: inner(work))))
+    others.append(await asyncio.sleep(0))
+    assert working.done() != stops
+    await working
+
+
+@pytest.mark.interpreted
+async def test_no_caller_keeps_the_alarm_from_the_parser_the_binder_or_the_planner():
+    script = """CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0)); INSERT INTO t VALUES (1, 2), (3, 4);
+        CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE $$DELETE FROM t$$; RETURN 1 + 1; END';
+        CREATE VIEW v AS SELECT n + 1 FROM t WHERE id IN (1, 2); EXPLAIN TABLE v; PREPARE p AS TABLE v; EXECUTE p;
+        CREATE TABLE u AS SELECT f(), pg_get_viewdef('v'); DECLARE c CURSOR WITH HOLD FOR TABLE u; COMMIT"""
+    found = set()
+
+    def look(frame, *_):
+        if re.match(r"shardforge\.sql\.(parse|bind|plan)", frame.f_globals.get("__name__", "")) and yielding.may_wait():
+            callers = [one.f_code for one in alarm.objections(frame) if one is not frame]
+            if not any(code.co_name in alarm._UNBROKEN for code in (frame.f_code, *callers)):
+                found.add(tuple(callers))
+
+    yielding.use(None)
+    async with running_node() as node:
+        before = sys.gettrace()
+        sys.settrace(look)
+        try:
+            await yielding.preemptible(run_script(session_of(node), script))
+        finally:
+            sys.settrace(before)
+    assert found == {()}
 
 
 async def test_nobody_runs_amid_cleaning_up():

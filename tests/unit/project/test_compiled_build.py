@@ -23,6 +23,7 @@ import msgspec
 import pytest
 
 import shardforge
+from shardforge.adapters import alarm
 from shardforge.adapters.clock import SystemClock
 from shardforge.scheduler import sliced, yielding
 from shardforge.storage.rows.rowcodec import RowCodec
@@ -132,11 +133,16 @@ def test_errors_of_compiled_modules_have_no_attributes_of_their_class() -> None:
             assert not any(isinstance(part, ast.Assign | ast.AnnAssign) for part in node.body), f"{place}: {node.name}"
 
 
-def test_compiled_modules_await_nothing_in_finally() -> None:
-    """mypyc then raises whatever exception is being handled anywhere at that moment, as if it were the block's own."""
-    for place, node in nodes()[ast.Try]:
-        waits = [n for part in node.finalbody for n in ast.walk(part) if isinstance(n, ast.Await)]
-        assert not waits, f"{place}: push the call to an AsyncExitStack instead"
+def test_a_compiled_module_that_imports_interruptible_code_bears_the_alarm() -> None:
+    """Compiled code has no frames, so the alarm cannot spare it as a caller."""
+
+    def says(module: str, flag: str) -> bool:
+        return module in sys.modules and alarm._says(vars(sys.modules[module]), flag)
+
+    for place, node in nodes()[ast.ImportFrom]:
+        caller = importlib.import_module(place.partition(",")[0]).__name__
+        imported = [node.module, *(f"{node.module}.{alias.name}" for alias in node.names)]
+        assert says(caller, "CALLS_MAY_YIELD") or not any(says(one, "INTERRUPTIBLE") for one in imported), place
 
 
 def test_compiled_modules_name_no_attribute_that_is_a_word_of_c() -> None:

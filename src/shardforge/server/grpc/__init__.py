@@ -4,3 +4,5 @@ The listener hands connections to `gateway`, which loads gRPC when the first one
 
 Invariant: each call that runs statements has a session of its own, which is gone when the call has been answered.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

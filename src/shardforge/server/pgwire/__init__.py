@@ -5,3 +5,5 @@ messages with a session. `frontend` decodes messages and `backend` encodes them.
 
 Invariants: messages are answered in the order in which they came. Reading pauses when too many wait.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

@@ -37,8 +37,6 @@ from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
-
 Values: TypeAlias = Sequence[Any]
 
 _VALUES_START: Final = b"\x02"

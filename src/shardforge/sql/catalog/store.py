@@ -343,7 +343,7 @@ class CatalogStore:
     def install(self, revision: Revision, timestamp: Timestamp, overlay: CatalogSnapshot | None = None) -> None:
         """Make the log's next entry everybody's in this process. `overlay` has its changes applied already.
 
-        Nobody else runs meanwhile, not even by the alarm: whoever sees the new position relies on its definitions.
+        Nobody else runs meanwhile: whoever sees the new position relies on its definitions.
         """
         if revision.position > self.position:
             unbroken(self._install, revision, timestamp, overlay)

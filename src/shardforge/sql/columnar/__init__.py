@@ -16,3 +16,5 @@ A query begins with rows, and `execute.large` decides when it begins again with 
 Invariants: both ways see one committed state, and give the same answer to the last digit. Nothing depends on the copy:
 if it is lost, it is rebuilt, and what a file holds is compared with the rows before it is read.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway

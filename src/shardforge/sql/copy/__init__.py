@@ -21,3 +21,5 @@ copies a file of the node itself.
 
 Invariant: input that a worker is not sure of is read row by row, so both ways report the same errors.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

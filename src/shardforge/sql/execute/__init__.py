@@ -14,5 +14,6 @@ from shardforge.sql.execute.context import ExecContext
 from shardforge.sql.execute.executable import Executable, Rows
 
 INTERRUPTIBLE = True  # the alarm may stop it: any expression may yield, so it relies on its locks alone
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: any expression may yield
 
 __all__ = ["ExecContext", "Executable", "Rows"]

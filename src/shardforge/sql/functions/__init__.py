@@ -9,3 +9,5 @@ clock, the settings, the session and the catalog through its `EvalContext`.
 
 PURE, and so is every module of the package.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: any expression may yield

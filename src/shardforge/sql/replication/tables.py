@@ -23,6 +23,8 @@ from shardforge.sql.stored.expressions import bind_stored, bind_to_evaluate, col
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import output_function, send_function
 
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+
 Row: TypeAlias = tuple[Any, ...]
 
 OPAQUE: Final = b"?"

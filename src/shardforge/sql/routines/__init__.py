@@ -9,3 +9,5 @@ Invariants:
 - The sessions of a node share compiled bodies, and use one only with the catalog that it was compiled for.
 - The variables of a call live in its `frame.Frame`, never in the compiled body.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: any expression may yield

@@ -12,6 +12,8 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.results.parked import Parked
 
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+
 
 class Runner(Protocol):
     """Prepares and runs a statement inside another one. `Session` is the implementation, and documents each call."""

@@ -56,6 +56,8 @@ from shardforge.sql.session.transaction.control import TransactionControl, check
 from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.repetition import repeated
 
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+
 T = TypeVar("T")
 
 

@@ -42,6 +42,8 @@ from shardforge.sql.session.shared.channels import SessionChannels
 from shardforge.sql.session.shared.sequence_use import SequenceUse
 from shardforge.txn.coordinator import Coordinator, Transaction
 
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
+
 
 class SessionState(Process):
     """The data of one session, and the lookups on it. It begins a transaction, but neither runs nor ends anything."""

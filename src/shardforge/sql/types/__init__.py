@@ -6,3 +6,5 @@ can be named, but reading, writing or storing it raises 0A000.
 
 PURE, and so is every module of the package.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: any expression may yield

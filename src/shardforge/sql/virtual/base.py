@@ -23,6 +23,7 @@ from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.kept_rows import Divided, Section, find_rows, listed, printed
 
 INTERRUPTIBLE = False  # all sessions share its state
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it changes nothing while rows are made
 
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]

@@ -20,3 +20,5 @@ subscriptions are found in `Instance.features`, and all others go to `sql.ddl`. 
 
 Invariant: a command runs other statements only through its session, so they get the same locks and checks of rights.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

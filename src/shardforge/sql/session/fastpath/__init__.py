@@ -9,3 +9,5 @@ The plans' own part of these ways is in `sql.execute.fastpath`.
 
 Invariant: a fast path gives the answer of the ordinary way, or it declines and has changed nothing.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

@@ -12,3 +12,5 @@
 
 Invariant: each of these objects answers from one snapshot of the catalog, whatever DDL commits meanwhile.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

@@ -16,3 +16,5 @@ The package `preparing` makes what is kept here.
 Invariant: a plan runs only while its `dependencies` hold in the catalog of the session that runs it. That may be a
 catalog with uncommitted DDL (docs/design/plan-cache.md).
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway

@@ -13,6 +13,8 @@ from shardforge.sql.session.plan_cache.templates import Form
 from shardforge.sql.session.plan_cache.tenants.models import Models
 from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 
+CALLS_MAY_YIELD = False  # all sessions share its state
+
 T = TypeVar("T")
 
 SHARED_TEXT_MAX: Final = 1 << 20

@@ -19,3 +19,5 @@
 Invariant: a plan is made over a `recording` of the catalog, so its dependencies name all that it has read there
 (docs/design/plan-cache.md).
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway

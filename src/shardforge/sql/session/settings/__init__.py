@@ -12,3 +12,5 @@
 
 Invariant: a change is undone when its transaction or savepoint is rolled back, and SET LOCAL ends with its transaction.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

@@ -19,3 +19,5 @@ belong to `shardforge.txn`.
 Invariants: a statement runs with its tables locked against DDL, unless it is a short read outside a transaction or a
 stale read. A commit whose outcome is not known yet keeps its table locks until it is decided.
 """
+
+CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
