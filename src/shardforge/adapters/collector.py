@@ -17,6 +17,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from shardforge.adapters.cycles import free_frozen_cycles
+from shardforge.adapters.frozen import HAS_RINGS
 from shardforge.scheduler.heap import resident_bytes
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import run_preemptible
@@ -69,6 +70,8 @@ collection_times: Final = CollectionTimes()
 
 def keep_collections_short() -> None:
     """Take charge of the process's collector, as long as the event loop runs."""
+    if not HAS_RINGS:
+        log.warning("this Python's collector has an unknown layout, so a search for garbage pauses the whole node")
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(collection_times.note)

@@ -21,9 +21,6 @@ _STATE_BYTES: Final = 1 << 15
 _PORTION: Final = 256
 _PORTION_MAX: Final = 4096
 
-HAS_RINGS: Final = sys.getsizeof([]) - [].__sizeof__() == 2 * _WORD
-"""False in a Python without the GIL, whose collector keeps no rings."""
-
 _state: Final[int] = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyInterpreterState_Get", ctypes.pythonapi))()
 _by_address: Final = ctypes.PYFUNCTYPE(None, ctypes.c_void_p)
 _untrack: Final = _by_address(("PyObject_GC_UnTrack", ctypes.pythonapi))
@@ -76,3 +73,18 @@ def thaw(objects: Sequence[object]) -> None:
     deque(zip(map(_untrack, addresses), map(_track, addresses), strict=True), maxlen=0)
     if was_enabled:
         gc.enable()
+
+
+def _is_layout_known() -> bool:
+    """Whether the two youngest objects are linked to each other and to a head as described. No pointer is followed."""
+    if sys.getsizeof([]) - [].__sizeof__() != 2 * _WORD:  # a Python without the GIL keeps no rings
+        return False
+    pair: list[list[object]] = [[], []]
+    first, last = (id(one) - 2 * _WORD for one in pair)
+    after, before = ctypes.c_size_t.from_address(last), ctypes.c_size_t.from_address(last + _WORD)
+    thaw(pair)
+    return before.value & ~_FLAGS == first and _state <= after.value < _state + _STATE_BYTES
+
+
+HAS_RINGS: Final = any(_is_layout_known() for _ in range(10))
+"""Whether this module can be used. One check may fail because another thread makes an object meanwhile."""

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from shardforge.adapters import collector
+from shardforge.adapters import collector, frozen
 from shardforge.adapters.collector import SAMPLES, CollectionTimes, Searches, Use, keep_young_objects_few
 from shardforge.adapters.cycles import Marks, components, reached_from
 from tests.unit.adapters import heaps
@@ -45,6 +45,13 @@ async def test_objects_that_replace_others_do_not_stay_young(monkeypatch: pytest
 )
 def test_in_a_process_of_its_own(scene):
     heaps.alone(scene)
+
+
+@pytest.mark.parametrize(("name", "wrong"), [("_WORD", 2), ("_FLAGS", -1), ("_state", 0)])
+def test_this_python_has_the_known_layout_and_another_is_noticed(name, wrong, monkeypatch: pytest.MonkeyPatch):
+    assert frozen.HAS_RINGS
+    monkeypatch.setattr(frozen, name, wrong)
+    assert not frozen._is_layout_known()
 
 
 def test_collections_are_timed_by_the_processor(monkeypatch: pytest.MonkeyPatch):
