@@ -1,6 +1,6 @@
 """The compiled build: the hot modules in one library of C extensions, made by mypyc, in the wheel beside their sources.
 
-Hatch calls the hook for each wheel. Where C extensions cannot be made the wheel is pure Python, and one line says why.
+Hatch calls the hook for each wheel. Where C extensions cannot be made the wheel is pure Python, and its nodes say why.
 Two of Hatch's own environment variables choose: HATCH_BUILD_NO_HOOKS=true makes the plain wheel, and with
 HATCH_BUILD_HOOK_ENABLE_CUSTOM=true a build that cannot compile fails instead.
 Invariant: a compiled module behaves as its source does; the tests pass in both forms.
@@ -29,6 +29,8 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCE: Final = Path("src")
 PACKAGE: Final = "shardforge"
+WHY_PLAIN: Final = "why_plain.txt"
+"""The file in the package of a wheel that could not be compiled. A node logs its text at the start."""
 
 COMPILED: Final = {
     "": "ids",
@@ -190,6 +192,10 @@ class CompiledBuildHook(BuildHookInterface[Any]):
         if os.environ.get("HATCH_BUILD_HOOK_ENABLE_CUSTOM", "").lower() in ("1", "true"):
             raise SystemExit(f"The compiled build cannot be made: {problem}")
         self.app.display_warning(f"The plain build, about half as fast as a compiled one: {problem}")
+        note = Path(self.root, "build", WHY_PLAIN)
+        note.parent.mkdir(exist_ok=True)
+        note.write_text(problem, encoding="utf-8")
+        build_data["force_include"][str(note)] = f"{PACKAGE}/{WHY_PLAIN}"
 
 
 def why_no_compiler() -> str | None:

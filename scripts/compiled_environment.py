@@ -123,5 +123,15 @@ def _remove_unfinished() -> None:
         shutil.rmtree(FAST)
 
 
+def refuse_failed_build() -> None:
+    """Raise SystemExit if the build is plain in spite of a compiler, so that no test or benchmark runs on it."""
+    for note in FAST.glob("lib/*/site-packages/shardforge/why_plain.txt"):
+        from hatch_build import why_no_compiler  # a build that is up to date need not load Hatch
+
+        if why_no_compiler() is None:
+            sys.exit(f"The build is not compiled: {note.read_text(encoding='utf-8')}\nRemove {FAST} to try again.")
+
+
 if __name__ == "__main__":
     build()
+    refuse_failed_build()

@@ -9,6 +9,7 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib import resources
 from time import perf_counter, time_ns
 from typing import NamedTuple
 
@@ -35,6 +36,7 @@ from shardforge.scheduler.yielding import yield_now
 from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
 from shardforge.sql.functions.registry import load_in_steps
+from shardforge.telemetry.counters import COMPILED
 
 log = logging.getLogger("shardforge.node")
 
@@ -78,6 +80,15 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
         return runner.run(_serve(lambda: make(config), ready))
 
 
+def say_why_slow() -> None:
+    """Log why this is the plain build, if it is. pip hides what a build that succeeds has said."""
+    note, slow = resources.files("shardforge") / "why_plain.txt", "this is the plain build, which is about half as fast"
+    if note.is_file():
+        log.warning("%s, because it could not be compiled: %s", slow, note.read_text(encoding="utf-8"))
+    elif not COMPILED:
+        log.info("%s, because it was installed as source", slow)
+
+
 async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> bool:
     keep_collections_short()
     node, stopping, tasks = make(), asyncio.Event(), Tasks()
@@ -93,6 +104,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         await asyncio.wait({starting})
         return False
     await starting
+    say_why_slow()
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")  # noqa: TID251
     _ = tasks.spawn(node.require_parts().admitting.warn_if_open(node.address[0], node.clock), name="warning")

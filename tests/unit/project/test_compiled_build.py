@@ -16,30 +16,23 @@ import tracemalloc
 from collections import defaultdict
 from functools import cache
 from pathlib import Path
-from types import ModuleType
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
+import hatch_build
 import shardforge
+from scripts import compiled_environment
 from shardforge.adapters import alarm
 from shardforge.adapters.clock import SystemClock
+from shardforge.cli import serve
 from shardforge.scheduler import sliced, yielding
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.telemetry.counters import COMPILED
 from tests.inprocess import run, running_node, session_of
 from tests.paths import ROOT
-
-
-@cache
-def hook() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("hatch_build", ROOT / "hatch_build.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 def is_native(cls: type) -> bool:
@@ -48,20 +41,19 @@ def is_native(cls: type) -> bool:
 
 
 def test_the_lists_name_modules_of_today() -> None:
-    build = hook()
-    compiled = build.modules()
-    interpreted = [f"{build.PACKAGE}.{name}" for name in build.INTERPRETED]
+    compiled = hatch_build.modules()
+    interpreted = [f"{hatch_build.PACKAGE}.{name}" for name in hatch_build.INTERPRETED]
     assert len({*compiled, *interpreted}) == len(compiled) + len(interpreted)
     for module in [*compiled, *interpreted]:
-        assert (ROOT / build.source_of(module)).is_file(), module
+        assert (ROOT / hatch_build.source_of(module)).is_file(), module
 
 
 @cache
 def nodes() -> dict[type[ast.AST], list[tuple[str, Any]]]:
     """The nodes of all compiled modules, by their kind, each with its place."""
     found: dict[type[ast.AST], list[tuple[str, Any]]] = defaultdict(list)
-    for module in hook().modules():
-        for node in ast.walk(ast.parse((ROOT / hook().source_of(module)).read_text(encoding="utf-8"))):
+    for module in hatch_build.modules():
+        for node in ast.walk(ast.parse((ROOT / hatch_build.source_of(module)).read_text(encoding="utf-8"))):
             found[type(node)].append((f"{module}, line {getattr(node, 'lineno', 0)}", node))
     return found
 
@@ -69,8 +61,8 @@ def nodes() -> dict[type[ast.AST], list[tuple[str, Any]]]:
 def test_a_python_for_two_architectures_links_for_the_one_that_was_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
     of_macos = {"CC": "gcc", "LDSHARED": "gcc -bundle -undefined dynamic_lookup -arch arm64 -arch x86_64 -g"}
     monkeypatch.delenv("CC", raising=False)
-    monkeypatch.setattr(hook().sysconfig, "get_config_var", of_macos.get)
-    assert hook()._linker() == ["gcc", "-bundle", "-undefined", "dynamic_lookup", "-g"]
+    monkeypatch.setattr(hatch_build.sysconfig, "get_config_var", of_macos.get)
+    assert hatch_build._linker() == ["gcc", "-bundle", "-undefined", "dynamic_lookup", "-g"]
 
 
 def test_what_mypyc_refuses_stays_out_of_compiled_modules() -> None:
@@ -158,7 +150,7 @@ def test_no_interpreted_class_derives_from_a_compiled_one_that_forbids_it() -> N
         for place, node in nodes()[ast.ClassDef]
         if any("allow_interpreted_subclasses=True" in ast.unparse(decorator) for decorator in node.decorator_list)
     }
-    compiled = set(hook().modules())
+    compiled = set(hatch_build.modules())
     for found in pkgutil.walk_packages(shardforge.__path__, "shardforge."):
         if found.name == "shardforge.__main__":
             continue
@@ -174,11 +166,11 @@ def test_no_interpreted_class_derives_from_a_compiled_one_that_forbids_it() -> N
 def test_types_are_right_where_pip_builds(tmp_path: Path) -> None:
     """That environment has few libraries. An error there makes the build of everybody who installs a plain one."""
     tmp_path.joinpath("msgspec").symlink_to(Path(msgspec.__file__).parent)
-    checked = [str(hook().source_of(module)) for module in hook().modules()]
+    checked = [str(hatch_build.source_of(module)) for module in hatch_build.modules()]
     mypy = [sys.executable, "-m", "mypy", "--no-site-packages", f"--cache-dir={tmp_path / 'cache'}"]
     environment = {**os.environ, "MYPYPATH": str(tmp_path)}
     found = subprocess.run(
-        [*mypy, f"--config-file={hook().settings(tmp_path)}", *checked],
+        [*mypy, f"--config-file={hatch_build.settings(tmp_path)}", *checked],
         cwd=ROOT,
         env=environment,
         capture_output=True,
@@ -191,12 +183,12 @@ def test_types_are_right_where_pip_builds(tmp_path: Path) -> None:
 @pytest.mark.skipif(Path(sys.prefix).name != ".venv-compiled", reason="about the environment of the compiled build")
 def test_the_fast_build_is_compiled_where_there_is_a_compiler() -> None:
     """A build that cannot compile becomes a plain one with a warning, which nobody reads in a log."""
-    assert COMPILED or hook().why_no_compiler()
+    assert COMPILED or hatch_build.why_no_compiler()
 
 
 @pytest.mark.skipif(not COMPILED, reason="not the compiled build")
 def test_what_was_compiled_runs() -> None:
-    for module in hook().modules():
+    for module in hatch_build.modules():
         origin = importlib.import_module(module).__file__
         assert origin is not None
         assert not origin.endswith(".py"), module
@@ -254,18 +246,29 @@ def test_a_coroutine_that_is_made_while_another_is_freed_keeps_its_arguments() -
 
 def test_the_patch_of_throw_fits_the_runtime_of_this_mypyc(tmp_path: Path) -> None:
     runtime = Path(importlib.util.find_spec("mypyc").origin).with_name("lib-rt")
-    sources = hook()._with_modern_throw([str(file) for file in runtime.glob("*.c")], tmp_path)
+    sources = hatch_build._with_modern_throw([str(file) for file in runtime.glob("*.c")], tmp_path)
     text = "".join(Path(source).read_text(encoding="utf-8") for source in sources)
-    assert hook().MODERN_THROW in text
-    assert hook().OLD_THROW not in text
+    assert hatch_build.MODERN_THROW in text
+    assert hatch_build.OLD_THROW not in text
 
 
 @pytest.mark.parametrize("patch", ["_with_modern_throw", "_with_safe_reuse"])
-def test_a_patch_of_mypyc_that_finds_nothing_to_mend_fails_the_build(patch: str, tmp_path: Path) -> None:
-    source = tmp_path / "other.c"
+def test_a_failed_patch_fails_our_checks_while_a_user_gets_a_node_that_says_why(patch, tmp_path, monkeypatch) -> None:
+    source, wheel = tmp_path / "other.c", {"force_include": {}}
     source.write_text("int other(void) { return 0; }\n", encoding="ascii")
-    with pytest.raises(RuntimeError, match="mypyc"):
-        getattr(hook(), patch)([str(source)], tmp_path)
+    monkeypatch.setattr(hatch_build, "why_no_compiler", lambda: None)
+    monkeypatch.setattr(hatch_build, "compile_modules", lambda _: getattr(hatch_build, patch)([str(source)], tmp_path))
+    hatch_build.CompiledBuildHook.initialize(Mock(root=tmp_path), "standard", wheel)
+
+    [(note, name)], installed = wheel["force_include"].items(), tmp_path / "lib/python/site-packages"
+    os.renames(note, installed / name)
+    monkeypatch.setattr(serve, "resources", Mock(files=installed.joinpath))
+    monkeypatch.setattr(serve, "log", Mock())
+    serve.say_why_slow()
+    assert "mypyc's" in serve.log.warning.call_args.args[-1]
+    monkeypatch.setattr(compiled_environment, "FAST", tmp_path)
+    with pytest.raises(SystemExit, match="mypyc's"):
+        compiled_environment.refuse_failed_build()
 
 
 def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
