@@ -285,7 +285,7 @@ def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPat
         def throw(self, *error):
             thrown.append(error)
 
-    monkeypatch.setattr(asyncio, "sleep", lambda _: Awaited())
+    monkeypatch.setattr("shardforge.unpatched.sleep", lambda _: Awaited())
     sleeping, cancelled = SystemClock().sleep(1), asyncio.CancelledError()
     sleeping.send(None)
     sleeping.throw(cancelled)
