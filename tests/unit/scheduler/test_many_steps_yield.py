@@ -6,7 +6,7 @@ import pytest
 
 from shardforge.scheduler import yielding
 from tests.inprocess import run, run_script, running_node, session_of
-from tests.yields import Counting
+from tests.yields import Counting, loops_without_yield
 
 pytestmark = pytest.mark.interpreted
 
@@ -35,6 +35,14 @@ async def test_each_step_may_end_a_turn(name):
         finally:
             yielding.use(None)
         assert counting.yields >= STEPS
+
+
+async def test_the_spans_of_a_long_list_are_made_between_yield_points():
+    async with running_node() as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE t (a int, b int, PRIMARY KEY (a, b)) WITH (sharding = 'range')")
+        listed = run(session, "SELECT * FROM t WHERE a = ANY (ARRAY(SELECT generate_series(1, 300)))")
+        assert "keyspace.py" not in str(await loops_without_yield(listed, 300))
 
 
 async def test_a_parameter_that_is_set_again_and_again_is_undone_in_one_step():

@@ -6,7 +6,7 @@ from itertools import product
 from typing import Any, TypeAlias
 
 from shardforge.ids import Bounds
-from shardforge.scheduler.yielding import parts
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import Limit
@@ -117,7 +117,7 @@ class AccessReader:
         if not self._has_lists:
             return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
-        for values in self._combinations(row, ctx):
+        for values in each(self._combinations(row, ctx)):
             for span in self._spans_of(values, row, ctx):
                 found[span] = None
         return list(found)
