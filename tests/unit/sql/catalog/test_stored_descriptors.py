@@ -2,7 +2,7 @@
 
 from functools import cache
 from typing import Annotated
-from unittest.mock import patch
+from unittest.mock import PropertyMock, patch
 
 import pytest
 
@@ -15,7 +15,7 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.sharing import declarations
 from shardforge.sql.catalog.stored_rows import stored_rows
-from shardforge.versions import NEWEST, OLDEST, Declared
+from shardforge.versions import NEWEST, OLDEST, Declared, VersionGate
 from tests.golden.definitions import DEFINITIONS, VARIANTS
 from tests.inprocess import failure, run, run_script, running_node, session_of
 
@@ -53,10 +53,11 @@ async def test_a_new_field_waits_for_its_version_and_copies_keep_what_is_declare
     monkeypatch.setitem(Column.__annotations__, "default", Annotated[str | None, Declared(OLDEST, copied=False)])
     monkeypatch.setattr(declarations, "_fields_towards", cache(declarations._fields_towards.__wrapped__))
     archive = await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
+    before_the_raise = patch.object(VersionGate, "version", PropertyMock(return_value=OLDEST), create=True)
     add = "ALTER TABLE t ADD b int GENERATED ALWAYS AS (coalesce(a, 2)) VIRTUAL"
     async with running_node() as node, running_node() as other:
         session = session_of(node)
-        with patch.multiple(node.services.host.gate, version=OLDEST):
+        with before_the_raise:
             await run(session, "CREATE TABLE t (a int DEFAULT 7)")
             assert (await failure(session, add)).sqlstate == "55000"
         await run(session, add)
@@ -65,7 +66,7 @@ async def test_a_new_field_waits_for_its_version_and_copies_keep_what_is_declare
         with pytest.raises(QueryError, match='column property "virtual"'):
             codec.encode_dropped(codec.Dropped(table), OLDEST)
         await creation.create(LocalCluster(node.instance), archive)
-        with patch.multiple(other.services.host.gate, version=OLDEST), pytest.raises(QueryError, match="virtual"):
+        with before_the_raise, pytest.raises(QueryError, match="virtual"):
             await recovery.restore(LocalCluster(other.instance), archive)
         await recovery.restore(LocalCluster(other.instance), archive)
         assert await run(session_of(other), "INSERT INTO t DEFAULT VALUES RETURNING a, b") == [(None, 2)]
