@@ -152,11 +152,14 @@ def test_a_sick_node_stands_for_no_election_and_leads_again_when_it_is_well() ->
     async def scene(cluster: Cluster) -> None:
         async with suffering(cluster.world, [cluster[2]], "far", 0):
             await until(lambda: unready(cluster) == {2})
-        await until(lambda: not any(replica.group.is_leader for replica in cluster[2].host.replicas))
+        await until(lambda: all(replica.group.lead in (1, 3) for replica in cluster[2].host.replicas))
         roles = set()
         cluster[2].host.listen(lambda replica: roles.add(replica.group.role.name))
-        await cluster.restart(1)
-        assert roles == {"FOLLOWER"}
+        held = cluster.hold("raft", count=None)  # no crash: beside a dead node the sick one would count as well
+        await asyncio.sleep(0.8)  # almost six election timeouts
+        assert "PRE_CANDIDATE" in {cluster[node].host.meta.group.role.name for node in (1, 3)}
+        assert roles <= {"FOLLOWER"}
+        held.drop()
         await until(lambda: any(replica.led_term for replica in cluster[2].host.replicas), 90)
         assert unready(cluster) == set()
 
@@ -172,9 +175,8 @@ def test_a_sick_node_leads_where_only_it_has_the_whole_log() -> None:
         await client.run(f"INSERT INTO t VALUES ({key})")
         await cluster.crash(1)
         held.drop()
-        cluster[2].node.peering.link_watch.health.end_round = lambda *_: (
-            None
-        )  # so it is not let off for want of a majority
+        health = cluster[2].node.peering.link_watch.health
+        health.end_round = lambda *_: None  # so it is not let off for want of a majority
         cluster[2].host.surroundings.sick = frozenset([2])
         await until(lambda: cluster.leader_of(1) == 2, 8)
 
