@@ -26,9 +26,10 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import DiagnosticField
 
-from bench.servers import beside_postgres, postgres_folder
+from bench.servers import postgres_folder
 from tests.combinations.schemas import ROLES, SEES, Dice, Schema
 from tests.combinations.statements import Statements
+from tests.large_ways import GATEWAYS, compared
 
 SEEDS_PER_SCHEMA = 40
 OTHER_ORDERS = 24
@@ -228,12 +229,13 @@ def main(run: Callable[[str, str, Sequence[int]], Counter[str]], description: st
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=20_000, help="how many seeds")
     parser.add_argument("--fast-paths-off", action="store_true", help="ShardForge runs everything the ordinary way")
+    parser.add_argument("--large-ways", choices=GATEWAYS, help="at this gateway of tests/large_ways.py")
     arguments = parser.parse_args()
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
-    with beside_postgres() as (postgres, shardforge):
-        ours = dsn_of(shardforge.dsn, fast_paths=not arguments.fast_paths_off)
-        counts = run(postgres.dsn, ours, range(arguments.first, arguments.first + arguments.count))
+    with compared(arguments.large_ways) as (postgres, shardforge):
+        ours = dsn_of(shardforge, fast_paths=not arguments.fast_paths_off)
+        counts = run(postgres, ours, range(arguments.first, arguments.first + arguments.count))
     print(f"-- {counts.pop('combinations')} combinations, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))
     return 1 if counts["differences"] else 0

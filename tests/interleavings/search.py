@@ -4,7 +4,8 @@
     python -m tests.interleavings.search --all --only '^unique .*B:upsert' --every 5
     python -m tests.interleavings.search --scene 'unique committed 123 A:begin A:add B:upsert_code A:recode A:commit'
 
-ShardForge runs in the simulator, unless `--ports` names real nodes. PostgreSQL starts only if an outcome is not cached.
+ShardForge runs in the simulator, unless `--ports` or `--large-ways` gives it real nodes.
+PostgreSQL starts only if an outcome is not cached.
 """
 
 from __future__ import annotations
@@ -15,17 +16,19 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from itertools import groupby
 from pathlib import Path
 
 from bench.servers import postgres_folder
+from shardforge import limits
 from tests.interleavings.judge import Judge
 from tests.interleavings.playing import BrokenError, Outcome, Stage
 from tests.interleavings.reference import NotRecordedError, Recorded, Recording
 from tests.interleavings.scenes import LEVELS, ONE_NODE, Scene, random_scene, scenes_of_two
 from tests.interleavings.servers import Servers
 from tests.interleavings.simulated import simulate
+from tests.large_ways import searched
 from tests.paths import ROOT
 
 SCENES_PER_CLUSTER = 400
@@ -106,7 +109,7 @@ class Report:
         for kind, found in sorted(self.faults.items()):
             lines.append(f"== {len(found)} scenes: {kind}")
             for scene, text in sorted(found, key=lambda one: len(one[0].words.split()))[:examples]:
-                lines += [f"python -m tests.interleavings.search --scene '{scene}'", text, ""]
+                lines += [limits.command(f"python -m tests.interleavings.search --scene '{scene}'"), text, ""]
         lines += [f"{count:6} accepted: {reason}" for reason, count in self.accepted.most_common()]
         lines.append(f"{sum(map(len, self.faults.values())):6} faults of {len(self.faults)} kinds")
         return "\n".join(lines)
@@ -146,6 +149,7 @@ def main() -> int:
         "--ports", type=int, nargs="+", default=(), help="nodes on 127.0.0.1, whose tables are replaced"
     )
     parser.add_argument("--cache", type=Path, default=ROOT / "build" / "scenes.jsonl", help="PostgreSQL's outcomes")
+    parser.add_argument("--large-ways", action="store_true", help="at the gateways of tests/large_ways.py")
     options = parser.parse_args()
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
@@ -158,9 +162,9 @@ def main() -> int:
     if not scenes:
         parser.error("no scene is chosen")
     dsns = [f"host=127.0.0.1 port={port} user=shardforge dbname=shardforge" for port in options.ports]
-    with closing(Recording(options.cache)) as reference:
+    with closing(Recording(options.cache)) as reference, searched() if options.large_ways else nullcontext({}) as large:
         report = Report(reference)
-        for count, (scene, outcome) in enumerate(play_all(scenes, dsns), 1):
+        for count, (scene, outcome) in enumerate(play_all(scenes, [*large.values()] or dsns), 1):
             text = report.add(scene, outcome)
             if not count % 2000:
                 print(f"{count} of {len(scenes)} scenes, {len(report.faults)} kinds of fault", file=sys.stderr)

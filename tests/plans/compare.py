@@ -28,9 +28,10 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import DiagnosticField
 
-from bench.servers import beside_postgres, postgres_folder
+from bench.servers import postgres_folder
 from shardforge.sql.plan.planner import SWITCHES
 from tests.combinations.schemas import Dice
+from tests.large_ways import GATEWAYS, compared
 from tests.plans.kinds import KINDS, kinds_in
 from tests.plans.queries import Queries
 from tests.plans.schemas import ROLE, Schema
@@ -87,8 +88,8 @@ class Server:
         if not self._connection.execute("SELECT FROM pg_roles WHERE rolname = %s", [ROLE]).rowcount:
             self.run(f"CREATE ROLE {ROLE}")
         self.run("SET search_path = planned; SET statement_timeout = '60s'; SET jit = off")
-        # The columnar copy would answer the large queries in place of their plans.
-        self.run("SET shardforge.columnar = off" if sharded else "SET synchronous_commit = off")
+        if not sharded:
+            self.run("SET synchronous_commit = off")
 
     def close(self) -> None:
         self._connection.close()
@@ -136,12 +137,12 @@ class Server:
         return b"\n".join([lines.status.encode(), *lines.rows]).decode()
 
 
-def script(trial: Trial, off: str, theirs: list[Answer], ours: list[Answer], messages: dict[Filled, str]) -> str:
+def script(trial: Trial, settings: str, theirs: list[Answer], ours: list[Answer], messages: dict[Filled, str]) -> str:
     """A script for psql that shows a difference in an empty database."""
     at = next(number for number, (one, other) in enumerate(zip(theirs, ours, strict=True)) if one != other)
     schema, steps = trial.schema, trial.steps()[: at + 1]
     lines = [f"-- Seed {trial.seed}", f"CREATE ROLE {ROLE};", *(f"{s};" for s in schema.definition(sharded=True))]
-    lines += [f"SET ROLE {schema.role};", "SET shardforge.columnar = off;", f"SET shardforge.planner_off = '{off}';"]
+    lines += [f"SET ROLE {schema.role};", settings]
     lines += [step.for_psql() for step in steps]
     one, other = theirs[at], ours[at]
     same = next((n for n, (a, b) in enumerate(zip(one.rows, other.rows, strict=False)) if a != b), None)
@@ -168,6 +169,7 @@ class Comparison:
     postgres: Server
     shardforge: Server
     explain_every: int
+    columnar: bool
     counts: Counter[str] = field(default_factory=Counter)
     kinds: Counter[str] = field(default_factory=Counter)
 
@@ -191,15 +193,17 @@ class Comparison:
                 failed = answer.status.startswith("ERROR")
                 self.counts["queries"] += 1
                 self.counts[answer.status if failed else "with rows" if answer.rows else "without rows"] += 1
-        for off in trial.switches:
-            self.shardforge.run(f"SET shardforge.planner_off = '{off}'")
+        # The columnar copy would answer the large queries in place of their plans, so it has a run of its own.
+        for off, columnar in [(off, False) for off in trial.switches] + [("", True)] * self.columnar:
+            settings = f"SET shardforge.columnar = {columnar}; SET shardforge.planner_off = '{off}';"
+            self.shardforge.run(settings)
             ours = self.shardforge.answers(trial)
             if ours != theirs and not off and trial.sorts_a_rollup and _differ_by_order(trial, theirs, ours):
                 self.counts["ROLLUPs in another order"] += 1
                 theirs = ours  # the other plans still have to agree with it
             if ours != theirs:
-                return script(trial, off, theirs, ours, self.postgres.messages | self.shardforge.messages)
-            if not off and trial.seed % self.explain_every == 0:
+                return script(trial, settings, theirs, ours, self.postgres.messages | self.shardforge.messages)
+            if not (off or columnar) and trial.seed % self.explain_every == 0:
                 self.counts["explained"] += 1
                 self.kinds.update(kinds_in(self.shardforge.explained(trial.queries[0])))
         return None
@@ -209,13 +213,15 @@ class Comparison:
         return [kind for kind in KINDS if not self.kinds[kind]]
 
 
-def compare(postgres_dsn: str, shardforge_dsn: str, seeds: Iterable[int], explain_every: int) -> Comparison:
-    """Print the differences of some seeds."""
+def compare(
+    postgres_dsn: str, shardforge_dsn: str, seeds: Iterable[int], explain_every: int, *, columnar: bool = False
+) -> Comparison:
+    """Print the differences of some seeds. With `columnar`, each query also runs with the columnar copy."""
     with (
         closing(Server(postgres_dsn, sharded=False)) as postgres,
         closing(Server(shardforge_dsn, sharded=True)) as shardforge,
     ):
-        comparison = Comparison(postgres, shardforge, explain_every)
+        comparison = Comparison(postgres, shardforge, explain_every, columnar)
         for found in comparison.differences(seeds):
             print(found, flush=True)
         return comparison
@@ -233,15 +239,14 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=50_000, help="how many queries")
     parser.add_argument("--locale", help="that of both databases")
+    parser.add_argument("--large-ways", choices=GATEWAYS, help="at this gateway of tests/large_ways.py")
     arguments = parser.parse_args()
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
     seeds = range(arguments.first, arguments.first - arguments.count // -QUERIES_PER_SEED)
-    with beside_postgres() as (postgres, shardforge):
-        theirs, ours = (
-            database_with(arguments.locale, s.dsn) if arguments.locale else s.dsn for s in (postgres, shardforge)
-        )
-        done = compare(theirs, ours, seeds, explain_every=2)
+    with compared(arguments.large_ways) as dsns:
+        theirs, ours = (database_with(arguments.locale, dsn) if arguments.locale else dsn for dsn in dsns)
+        done = compare(theirs, ours, seeds, explain_every=2, columnar=bool(arguments.large_ways))
     counts = done.counts
     print(f"-- {counts.pop('queries')} queries, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))

@@ -38,6 +38,14 @@ def answer(connection: psycopg.Connection[Any], sql: str) -> dict[str, Any]:
     return {"sql": sql, "rows": rows}
 
 
+def agrees(wanted: dict[str, Any], found: dict[str, Any]) -> bool:
+    """Whether two answers are the same. The order of rows counts where a query orders them."""
+    sql = wanted["sql"].lower()
+    if "rows" in wanted and "rows" in found and ("order by" not in sql or "returning" in sql):
+        wanted, found = (one | {"rows": sorted(one["rows"], key=repr)} for one in (wanted, found))
+    return wanted == found
+
+
 def main() -> None:
     """Write the files named."""
     with psycopg.connect(os.environ["EXECUTE_DSN"], autocommit=True) as connection:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from shardforge.errors import DatabaseError
+from tests.golden.execute.record import agrees
 from tests.inprocess import run_text, running_node, session_of
 
 FILES = sorted(Path(__file__).parent.glob("*/*.jsonl"))
@@ -31,11 +32,7 @@ async def _differences(lines: list[str]) -> list[str]:
                 got = {"rows": rows}
             except DatabaseError as error:
                 got = {"error": [error.sqlstate, error.message, error.detail, error.table, error.constraint]}
-            ordered = "order by" in sql.lower() and "returning" not in sql.lower()
-            if "rows" in expected and "rows" in got and not ordered:
-                expected["rows"].sort(key=repr)
-                got["rows"].sort(key=repr)
-            if got != {key: value for key, value in expected.items() if key != "sql"}:
+            if not agrees(expected, {"sql": sql} | got):
                 found.append(f"{sql}\n  expected {expected}\n  got      {got}")
     return found
 
