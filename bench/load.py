@@ -68,7 +68,9 @@ def script_rate(server: Running, text: str, clients: int, seconds: int, mode: st
 
 
 def _rate_in(output: str) -> float:
-    return float(re.findall(r"tps = ([0-9.]+)", output)[0]) if processed(output) else 0.0
+    if not processed(output):
+        sys.exit("no transaction has ended in that time")
+    return float(re.findall(r"tps = ([0-9.]+)", output)[0])
 
 
 def copy_rate(server: Running) -> float:

@@ -9,7 +9,6 @@ import resource
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -23,7 +22,7 @@ import psycopg
 from shardforge.cli.processes import NodeProcess, ProcessCluster
 
 READY_SECONDS_MAX = 180
-REST_SECONDS_MAX = 600
+REST_POLLS_MAX = 300
 PORTS = range(12_000, 32_000, 10)
 """Below those that the kernel gives to clients. A machine's further processes take the ports behind its first one."""
 
@@ -189,12 +188,13 @@ def commands_seconds() -> float:
 
 def at_rest(servers: Servers, seconds: float = 0.5, share: float = 0.06) -> float:
     """Wait until each server takes at most a share of a core for some seconds. Return their time before those."""
-    for _ in range(int(REST_SECONDS_MAX / seconds)):
+    for _ in range(REST_POLLS_MAX):
         before = cpu_seconds(servers)
         time.sleep(seconds)
         if cpu_seconds(servers) - before <= seconds * share * len(servers):
             return before
-    sys.exit("the servers do not come to rest")
+    print("The servers do not come to rest, so the next figure includes other work.", flush=True)
+    return cpu_seconds(servers)
 
 
 def idle_percents(servers: Servers, seconds: float) -> list[float]:

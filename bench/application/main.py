@@ -50,7 +50,7 @@ def main() -> int:
         __doc__,
         scale=(1.0, "1 is some 410,000 rows"),
         visits=(8, "sets of parameters for each query"),
-        only=("", "the queries with such names"),
+        only=("", "a regular expression for the names of queries"),
     )
     names = [name for name in QUERIES if re.search(arguments.only, name)]
     if not names:

@@ -127,7 +127,7 @@ class Wagtail(Application):
         self.run("django-admin", "migrate", "--skip-checks")
 
     def serve(self) -> AbstractContextManager[None]:
-        return self.serving("/admin/login/", "gunicorn", "web.wsgi", "-b", self.address, "--timeout", "120")
+        return self.serving("/admin/login/", "gunicorn", "web.wsgi", "-b", f"127.0.0.1:{self.port}", "--timeout", "120")
 
     def post(self, path: str, **form: object) -> None:
         """Submit a form with Django's token."""
