@@ -8,7 +8,7 @@ clocks, and time-machine replaces the wall clock inside the interpreter.
 from __future__ import annotations
 
 import ctypes
-from asyncio import sleep
+from asyncio import sleep  # noqa: TID251
 from collections.abc import Callable
 from functools import partial
 from socket import socket as Socket  # noqa: N812  # it is a class

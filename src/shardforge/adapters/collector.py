@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final, NamedTuple
 
+from shardforge import unpatched
 from shardforge.adapters.cycles import free_frozen_cycles
 from shardforge.adapters.frozen import HAS_RINGS
 from shardforge.scheduler.heap import resident_bytes
@@ -139,7 +140,7 @@ def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool]) -> 
     searches = Searches(Use.now())
 
     async def wait() -> None:
-        await asyncio.sleep(in_step(time.time_ns() // 1000, SAMPLE_SECONDS))
+        await unpatched.sleep(in_step(time.time_ns() // 1000, SAMPLE_SECONDS))
 
     async def search_if_due() -> None:
         nonlocal searches

@@ -6,6 +6,7 @@ import asyncio
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
+from shardforge import unpatched
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.waiting import Signal
 
@@ -110,7 +111,7 @@ class LibpqUpstream:
     async def receive(self, seconds: float) -> list[bytes] | None:
         """Return the next messages of a copy or a stream: an empty list after `seconds`, and None at its end."""
         try:
-            await asyncio.sleep(0)  # a source that is never idle must not keep the event loop
+            await unpatched.sleep(0)  # a source that is never idle must not keep the event loop
             while (found := self._here()) == []:
                 self._libpq.consume_input()
                 if (found := self._here()) != [] or not seconds or not await self._ready(seconds):

@@ -5,10 +5,10 @@ An attempt holds what it reads. A finished backup leaves the protections that th
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from shardforge import unpatched
 from shardforge.backup.archive import Archive, Backup, Started, Survey, moments
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
@@ -59,7 +59,7 @@ def renewed(cluster: Cluster, started: Started | None) -> Iterator[None]:
 
     async def renew() -> None:
         while started is not None:
-            await asyncio.sleep(PROTECTION_SECONDS / 10)
+            await unpatched.sleep(PROTECTION_SECONDS / 10)
             with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
                 await still_held(cluster, started)
 

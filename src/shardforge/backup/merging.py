@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from shardforge import __version__, limits
+from shardforge import __version__, limits, unpatched
 from shardforge.backup.archive import FORMAT, Archive, Backup, File, Survey, id_of, superseded, timeline_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter, Pairs, damaged
 from shardforge.backup.checking import problem_of
@@ -209,7 +209,7 @@ async def _write_files(
             began = now()
             await archive.run(partial(sorter.sort_into, writer))
             if rest:
-                await asyncio.sleep(rest * (now() - began))
+                await unpatched.sleep(rest * (now() - began))
             if writer.size >= FILE_BYTES and not sorter.is_done:
                 await store(writer, sorter.last)
                 writer = new_writer()

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import NamedTuple, TypeVar
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError, NetworkError, Reaction
 from shardforge.ports import Clock
 
@@ -59,7 +60,7 @@ async def retry(
 
     Raises: the first DatabaseError for which `when` does not hold, or which comes after `seconds`.
     """
-    now, sleep = asyncio.get_running_loop().time, asyncio.sleep if clock is None else clock.sleep
+    now, sleep = asyncio.get_running_loop().time, unpatched.sleep if clock is None else clock.sleep
     end, pause = now() + seconds, backoff.first
     while True:
         try:

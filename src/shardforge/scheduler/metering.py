@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Generator
 from time import perf_counter
 from typing import Any, Final, Generic, TypeVar
 
+from shardforge import unpatched
 from shardforge.errors import QueryError
 from shardforge.scheduler.budget import LEAST_PART, STEP_BYTES, WAIT_SECONDS, Budget
 from shardforge.scheduler.heap import trim
@@ -166,7 +167,7 @@ class _Metered(Generic[T]):
         meter, loop = self._meter, asyncio.get_running_loop()
         end, best, polls = loop.time() + WAIT_SECONDS, meter.room(), 0
         while polls < SETTLED_POLLS and loop.time() < end:
-            await asyncio.sleep(POLL_SECONDS)
+            await unpatched.sleep(POLL_SECONDS)
             waiting = [one for one in meter.watched if one.wanted]
             if self is max(waiting, key=_need):  # one trim serves all
                 await asyncio.to_thread(trim)
@@ -223,7 +224,7 @@ def make_room(size: int, *, for_thread: bool = False) -> None:
         statement.watch_if_near(size)
     if statement in meter.watched and statement.lacks(size):
         statement.wanted = size
-        wait_here(asyncio.sleep(0))
+        wait_here(unpatched.sleep(0))
     if for_thread and statement in meter.watched:
         meter.promised += size
         statement.promised += size

@@ -12,12 +12,12 @@ and expressions. Coroutines that are not preemptible await `yield_now()`.
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final, TypeVar
 
+from shardforge import unpatched
 from shardforge.scheduler.slices import DeclinedError as DeclinedError
 from shardforge.scheduler.slices import Scheduler, counted_clock
 
@@ -69,7 +69,7 @@ def yield_point() -> None:
 
 def yield_now(*, queued: bool = False) -> Awaitable[None]:
     """In a coroutine: let the others run. `queued`: it has had a whole slice, and waits behind other long work."""
-    return _current().next_slice() if queued else asyncio.sleep(0)
+    return _current().next_slice() if queued else unpatched.sleep(0)
 
 
 def wait_here(work: Awaitable[T]) -> T:

@@ -22,7 +22,6 @@ Invariant: at most one process uses a directory, and never one of a newer format
 from __future__ import annotations
 
 import tomllib
-import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -32,6 +31,7 @@ from typing import Any, Final
 
 from google_crc32c import value as crc32c
 
+from shardforge import unpatched
 from shardforge.errors import StorageError
 from shardforge.storage.aside import FOLDER, link_aside, put_aside, shrink
 from shardforge.storage.damage import DamageError, unreadable
@@ -164,7 +164,7 @@ class DataDirectory:
             Disk(files, path).make_room()
             directory._remove_leftovers()
             if not files.exists(path / CLUSTER_FILE):
-                cluster_id, version = (joined, OLDEST) if joined else (founded[0] or str(uuid.uuid4()), founded[1])
+                cluster_id, version = (joined, OLDEST) if joined else (founded[0] or str(unpatched.uuid4()), founded[1])
                 directory.write_own_ids(node_id, cluster_id, VersionState.at(version), founder=not joined)
                 if key[0]:
                     directory.write_key(*key)  # before cluster.toml: a member without its key could reach nobody
@@ -304,13 +304,13 @@ class DataDirectory:
 
     def found_new_cluster(self, version: ClusterVersion) -> None:
         """Make the node the only one known of a cluster with another id, to which nobody else belongs."""
-        node, name, cluster_id = self.own_ids[0], self.identity.name, str(uuid.uuid4())
+        node, name, cluster_id = self.own_ids[0], self.identity.name, str(unpatched.uuid4())
         self.write_own_ids(node, cluster_id, VersionState.at(version))
         self.write_identity(ClusterIdentity(cluster_id, name, (node,)))
 
     def retire(self) -> Path:
         """Move everything but the logs into a folder that nothing reads; which folder. The directory is then new."""
-        kept = self.path / "former" / uuid.uuid4().hex[:8]
+        kept = self.path / "former" / unpatched.uuid4().hex[:8]
         try:
             make_durable_folder(self.files, kept)
             entries = [one for one in self.files.entries(self.path) if one.name not in ("logs", "former", "lost+found")]

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import threading
-import uuid
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -45,7 +44,7 @@ class Cluster:
         self._ports = dict(zip(range(1, nodes + 1), _free_ports(nodes), strict=True))
         self._disks = {number: MemoryDisk() for number in self._ports}
         addresses = {number: self.node_address(number) for number in self._ports}
-        self._founding = Founding(str(uuid.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
+        self._founding = Founding(str(unpatched.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
         self._running: dict[int, Node] = {}
         self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
@@ -98,7 +97,7 @@ class Cluster:
                 for number, node in self._running.items():
                     if node.sessions.serves and _holds_lease(node):
                         return number
-                await asyncio.sleep(POLL_SECONDS)
+                await unpatched.sleep(POLL_SECONDS)
 
     # ---- what happens to it ----------------------------------------------------------------------
 

@@ -27,6 +27,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
@@ -82,7 +83,7 @@ async def ask_until_answered(
             if error.sqlstate != "57P03":
                 raise unknown_outcome() from error
         warn(unknown_outcome())
-        await asyncio.sleep(ASK_AGAIN_SECONDS)
+        await unpatched.sleep(ASK_AGAIN_SECONDS)
 
 
 def _for_client(error: DatabaseError) -> DatabaseError:

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError
 from shardforge.ids import COUNTER_BITS, TxnId, incarnation_of, node_of_session
 from shardforge.rpc.calls import NOTHING, Method
@@ -70,7 +71,7 @@ class DeadlockSearch:
         self._rounds += 1
         due = dict(waits.unsearched if self._rounds % ROUNDS_TO_REPEAT else waits.numbered)
         waits.unsearched.clear()
-        await asyncio.sleep(SEARCH_SECONDS)
+        await unpatched.sleep(SEARCH_SECONDS)
         if await self._search([wait.txn for number, wait in due.items() if number in waits.numbered]):
             # A cycle that the second look did not confirm may have hidden another.
             waits.unsearched.update({number: wait for number, wait in due.items() if number in waits.numbered})

@@ -328,7 +328,7 @@ def test_an_embedded_node_lives_in_frozen_time(tmp_path):
 
 @pytest.mark.django_db(transaction=True)
 def test_no_node_calls_a_mock(shardforge_cluster):
-    names = ["uuid.uuid4", "socket.socket", "time.perf_counter"]
+    names = ["asyncio.sleep", "uuid.uuid4", "socket.socket", "time.perf_counter"]
     mocks = {name: patch(name).start() for name in names}
     try:
         connection.close()

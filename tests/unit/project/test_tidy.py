@@ -133,7 +133,7 @@ DOORS = {
         "storage/rows/versions.py",
     },
     "faiss": {"sql/vectors/graph.py"},
-    "uvloop": {"adapters/datasync.py", "cli/serve.py"},
+    "uvloop": {"adapters/datasync.py", "cli/serve.py", "embedded.py", "testing/cluster.py"},
     "grpc": {
         "server/grpc/health.py",
         "server/grpc/service.py",

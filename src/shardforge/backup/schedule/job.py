@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from shardforge import unpatched
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import backups_in
 from shardforge.backup.local import LocalCluster
@@ -214,7 +215,7 @@ class ScheduledBackups:
             log.exception("the scheduled backups ended on a mistake")
             self.failed(StorageError(f"an internal error ({type(error).__name__}): see error.log", "XX000"), None)
             self._series = None
-            await asyncio.sleep(rules.RETRY_SECONDS_MAX)
+            await unpatched.sleep(rules.RETRY_SECONDS_MAX)
 
     async def _stop(self) -> None:
         task, self._task, self._series = self._task, None, None

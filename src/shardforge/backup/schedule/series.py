@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
+from shardforge import unpatched
 from shardforge.backup import creation, merging, upkeep
 from shardforge.backup.archive import HEADER, Archive, Backup, Survey, chain, moments, timeline_of
 from shardforge.backup.cluster import Cluster
@@ -222,7 +223,7 @@ class Series:
     async def _watch(self, pace: Pace) -> None:
         """Report a place that does not answer, and an attempt that does not get on, until cancelled."""
         while True:
-            await asyncio.sleep(PROBE_SECONDS)
+            await unpatched.sleep(PROBE_SECONDS)
             probe = spawn(self._probe())
             try:
                 await asyncio.wait({probe}, timeout=ANSWER_SECONDS)

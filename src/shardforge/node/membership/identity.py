@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from shardforge import __version__
+from shardforge import __version__, unpatched
 from shardforge.adapters import logs
 from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
@@ -271,7 +271,7 @@ class LocalIdentity:
                 # During an upgrade the machine's first process gets its key only after it has started.
                 if machine is None or error.sqlstate != "28000" or asyncio.get_running_loop().time() > deadline:
                     raise
-            await asyncio.sleep(PAUSE_SECONDS)
+            await unpatched.sleep(PAUSE_SECONDS)
 
     def _open(self, path: Path, name: str, joined: str) -> DataDirectory:
         key = self.key.secret, self.key.required

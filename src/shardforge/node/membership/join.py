@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from shardforge import unpatched
 from shardforge.cluster.key import ClusterKey
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
@@ -75,5 +76,5 @@ async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest) ->
                 last = error
                 if error.sqlstate[:2] not in ("08", "57"):
                     raise
-        await asyncio.sleep(PAUSE_SECONDS)
+        await unpatched.sleep(PAUSE_SECONDS)
     raise discovery.nobody_answers(last)

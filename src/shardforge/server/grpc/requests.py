@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from shardforge import unpatched
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.sliced import PIECE
 from shardforge.server.grpc.execution import Caller
@@ -34,7 +34,7 @@ async def read_large(kind: type[M], data: bytes) -> M:
     """As `read`, for a request that may hold large values: the task yields after it has copied them."""
     message = read(kind, data)
     if len(data) > PIECE:
-        await asyncio.sleep(0)
+        await unpatched.sleep(0)
     return message
 
 

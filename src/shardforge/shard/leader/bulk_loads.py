@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from shardforge import unpatched
 from shardforge.errors import StorageError, serialization_failure
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.chunks import Pile, sorted_keys
@@ -271,7 +272,7 @@ async def order(leader: Leader, call: Order) -> Done:
     if present:
         await _note_repetition(leader, command, present)
     if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
-        await asyncio.sleep(len(command.data) / rate_at(leader.machine.statistics().get("level0_files", 0)))
+        await unpatched.sleep(len(command.data) / rate_at(leader.machine.statistics().get("level0_files", 0)))
     return DONE
 
 

@@ -25,6 +25,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from shardforge import unpatched
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.raft.messages import Entry, EntryKind, Message, Snapshot
 from shardforge.raft.ready import Ready
@@ -321,7 +322,7 @@ class Replica:
         refuses = await self.machine.room.admit(self.machine.log, size, alone=self.group.alone, grows=grows)
         if refuses is None or not self._proposals.refuse(refuses):
             data = encode([proposal.command for proposal in proposals])
-            await asyncio.sleep(0)
+            await unpatched.sleep(0)
             self._propose(proposals, data)
 
     def _propose(self, proposals: list[Proposal], data: bytes) -> None:

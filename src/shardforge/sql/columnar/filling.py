@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from shardforge import limits
+from shardforge import limits, unpatched
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import finished
 from shardforge.sql.bulk.choice import Chooser
@@ -125,7 +125,7 @@ class Filling:
                     if len(rows) >= BLOCK_ROWS or size >= BLOCK_BYTES:
                         yield partial(self._copy.insert, rows)
                         rows, size = [], 0
-                    await asyncio.sleep(0.001)  # a commit is a chain of turns: each would wait for a chunk otherwise
+                    await unpatched.sleep(0.001)  # a commit is a chain of turns: each would wait for a chunk otherwise
         finally:
             await transaction.rollback()
         if rows:

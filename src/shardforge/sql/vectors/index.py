@@ -21,6 +21,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.retry import Backoff
@@ -174,7 +175,7 @@ class VectorIndex:
             self.refused = True
             self._give_up("does not fit into vectors.memory")
             self._task.cancel()
-            await asyncio.sleep(0)  # the cancellation arrives here, and not while the entries are freed
+            await unpatched.sleep(0)  # the cancellation arrives here, and not while the entries are freed
         except DatabaseError:
             self._changes.noted.set()
             raise

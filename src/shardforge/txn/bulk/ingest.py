@@ -16,12 +16,12 @@ already stays: the same rows at two moments.
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
+from shardforge import unpatched
 from shardforge.errors import ConsensusError
 from shardforge.ids import Bounds, Timestamp, TxnId
 from shardforge.ports import Blocking
@@ -61,7 +61,7 @@ async def repeated(coordinator: Coordinator, attempt: Callable[[], Awaitable[T]]
         with suppress(RefusedError):
             return await attempt()
         coordinator.check_room()  # before the pause, in which the files that are given up make room
-        await asyncio.sleep(AGAIN_SECONDS * number)
+        await unpatched.sleep(AGAIN_SECONDS * number)
     raise ConsensusError("the shards did not take the rows", hint="Try again in a moment.")
 
 

@@ -10,13 +10,12 @@ that was told before.
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, MutableMapping, Sequence
 from contextlib import aclosing
 from typing import NamedTuple
 
-from shardforge import limits
+from shardforge import limits, unpatched
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import roomy
@@ -93,7 +92,7 @@ class Feed:
     async def wait(self, seconds: float) -> None:
         """Return when something was committed, a moment later, or after `seconds`."""
         if self._has_news or self._backlog.count != 0 or self._watcher.gap or await self._news.wait(seconds):
-            await asyncio.sleep(COALESCE_SECONDS)
+            await unpatched.sleep(COALESCE_SECONDS)
         self._has_news = False
 
     async def switch_to(self, keys: Keys, added: list[Bounds]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from shardforge import unpatched
 from shardforge.ids import TxnId, incarnation_of
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
@@ -41,7 +42,7 @@ class Backends:
             if (left := end - loop.time()) <= 0:
                 return False
             if not await _END.ask_home(self._instance, process_id, (process_id, min(left, ENDING_SECONDS))):
-                await asyncio.sleep(min(left, AGAIN_SECONDS))
+                await unpatched.sleep(min(left, AGAIN_SECONDS))
         return True
 
     async def users_of(self, database: str) -> dict[int, str]:

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge import unpatched
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, TransactionError
 from shardforge.ids import TxnId
 from shardforge.rpc.calls import NOTHING, Method
@@ -213,4 +214,4 @@ async def _roster_of(store: Store, term: int) -> list[int]:
             await store.membership.refresh()
             if store.services.authority.leased_term() == term:
                 return list(store.membership.roster)
-        await asyncio.sleep(BACKOFF.longest)
+        await unpatched.sleep(BACKOFF.longest)
