@@ -144,20 +144,26 @@ def awaited(
     own: Iterable[Account],
     testimonies: Collection[Testimony],
     members: Collection[NodeId],
-    *,
-    votes: bool,
+    observers: Collection[NodeId] = (),
 ) -> set[NodeId]:
     """The witnesses without which a process cannot take over. `members` are those that its own disk names.
 
     It needs every voter of its shards: one that has not heard of the claim could form a majority with the original.
+    The original may have joined a shard that only silent members know, so too few for one may stay silent.
     It needs some witness in any case, unless it is the cluster's only voter.
     """
     groups = _groups(own, testimonies)
     if not testimonies and groups.get(META_SHARD, ConfState()).voters != (node,):
         return set(members) - {node}
-    beside = {voter for group in groups.values() if votes and node in nodes_of(group) for voter in voters_of(group)}
+    if node in observers:
+        return set()
     present = {member for one in testimonies for member in one.members} or set(members)  # a copy may name former ones
-    return (beside & present) - {node} - {one.witness for one in testimonies}
+    silent = present - {node} - {one.witness for one in testimonies}
+    beside = {voter for group in groups.values() if node in nodes_of(group) for voter in voters_of(group)}
+    unknown = silent.difference(observers)
+    if any(0 < len(group.voters) - 1 <= len(unknown) for group in groups.values()):
+        beside |= unknown
+    return beside & silent
 
 
 def floors_of(

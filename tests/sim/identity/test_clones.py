@@ -201,7 +201,7 @@ def test_a_build_whose_copies_vote_without_floors_is_noticed() -> None:
 @pytest.mark.interpreted
 def test_a_build_whose_copies_need_only_a_majority_is_noticed() -> None:
     with (
-        mutated(claims.awaited, "return (beside & present)", "return set() and (beside & present)"),
+        mutated(claims.awaited, "return beside & silent", "return set()"),
         pytest.raises(AssertionError, match="both are node 3"),
     ):
         run_scene(a_partition_between_the_two)

@@ -56,17 +56,25 @@ def test_a_rival_or_a_higher_claim_stops_a_process_unless_its_directory_was_rest
 
 def test_every_voter_beside_a_node_is_awaited_and_no_other_member() -> None:
     own = [account(1, 2, 3)]
-    assert awaited(ME, own, [], MEMBERS, votes=True) == {1, 2, 4, 5}, "somebody has to answer"
-    assert awaited(ME, own, [witness(1)], MEMBERS, votes=True) == {2}
-    assert not awaited(ME, own, [witness(1), witness(2)], MEMBERS, votes=True)
-    assert not awaited(ME, [account(1, 2, 4, learners=(3,))], [witness(1)], MEMBERS, votes=False), "an observer"
-    assert not awaited(ME, [account(3)], [], MEMBERS, votes=True), "the only voter"
+    assert awaited(ME, own, [], MEMBERS) == {1, 2, 4, 5}, "somebody has to answer"
+    assert awaited(ME, own, [witness(1), witness(4), witness(5)], MEMBERS) == {2}
+    assert not awaited(ME, own, [witness(1), witness(2), witness(4)], MEMBERS)
+    assert not awaited(ME, [account(1, 2, 4, learners=(3,))], [witness(1)], MEMBERS, [ME]), "an observer"
+    assert not awaited(ME, [account(3)], [], MEMBERS), "the only voter"
+
+
+def test_silent_members_are_awaited_if_they_could_have_a_shard_with_the_original() -> None:
+    own, heard = [account(1, 2, 3)], [witness(1), witness(2)]
+    assert awaited(ME, own, heard, MEMBERS) == {4, 5}
+    assert not awaited(ME, own, heard, MEMBERS, observers=[NodeId(5)])
 
 
 def test_the_witnesses_know_the_groups_better_than_a_stale_copy() -> None:
     own, later = [account(1, 2, 3)], account(1, 3, 4, applied=9)
-    assert awaited(ME, own, [witness(1, later, account(1, 3, 5, shard=7))], MEMBERS, votes=True) == {4, 5}
-    assert not awaited(ME, own, [witness(1, members=[NodeId(1), ME])], MEMBERS, votes=True), "node 2 has left"
+    first = witness(1, later, account(1, 3, 5, shard=7))
+    for silent, expected in ((2, set()), (4, {4}), (5, {5})):
+        assert awaited(ME, own, [first, *map(witness, {2, 4, 5} - {silent})], MEMBERS) == expected
+    assert not awaited(ME, own, [witness(1, members=[NodeId(1), ME])], MEMBERS), "node 2 has left"
 
 
 def test_a_floor_has_the_highest_term_and_the_best_log_of_a_voter() -> None:

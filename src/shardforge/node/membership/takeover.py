@@ -163,7 +163,7 @@ class Claimant:
 
     def _awaited(self, testimonies: dict[str, Testimony]) -> set[NodeId]:
         book, own = self._peering.book, accounts_of(self._host, self._node)
-        return awaited(self._node, own, testimonies.values(), dict(book.nodes), votes=self._node not in book.observers)
+        return awaited(self._node, own, testimonies.values(), dict(book.nodes), book.observers)
 
     def _waits_for(self, nodes: set[NodeId]) -> bool:
         if nodes and nodes != self._told:
