@@ -205,7 +205,7 @@ def test_a_failure_to_begin_is_told_and_the_next_attempt_serves(monkeypatch: pyt
 
     async def scene(cluster: Cluster) -> None:
         with pytest.raises(ZeroDivisionError):
-            await cluster[1].lifecycle.first_incarnation()
+            await asyncio.gather(*(node.lifecycle.first_incarnation() for node in cluster.nodes))
         await (await cluster.session(1)).run(*TABLE)
 
     monkeypatch.setattr(Incarnation, "begin", failing)

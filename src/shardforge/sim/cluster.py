@@ -75,6 +75,9 @@ SCRUB_RATE = 5000
 """So much that each replica is read every few seconds, and so little that clients meet damage too."""
 GC_RETENTION_SECONDS = 2
 MAX_STALENESS_MS = 1500
+COLUMNS_ROWS_MIN = 2
+COLUMNS_WAIT_MS = 200
+"""Beside RocksDB, even small tables get a columnar copy. It too has threads and real files."""
 SHARD_BYTES_MAX = 1 << 30
 """So much that a shard splits only when it is told to."""
 SHARD_LOAD_MAX = 0
@@ -118,7 +121,7 @@ def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing:
             transaction_row_locks=int(escalating),
             auto_analyze=analyzing,
         ),
-        columns=replace(config.columns, enabled=rocksdb),  # it has threads and real files too
+        columns=replace(config.columns, enabled=rocksdb, rows_min=COLUMNS_ROWS_MIN, wait_ms=COLUMNS_WAIT_MS),
     )
 
 
