@@ -230,7 +230,7 @@ class Machine:
         """Each process reads its configuration again, and one that is started again later begins with the new one."""
         self._reloads = False
         with contextlib.suppress(DatabaseError):  # the processes say what is wrong
-            read = self._launch.source()
+            read = self._launch.read_config()
             for process in self._all:
                 process.config = reloaded(process.config, read)
         for process in self._all:
