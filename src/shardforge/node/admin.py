@@ -108,10 +108,13 @@ class Operations:
 
     async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
         """A node's jobs, or None if it cannot say. In its regular reports they would cost an idle cluster much."""
+        if not self._peering.gate.allows(JOBS.since):
+            return None
         try:
-            return await self._calls.to(node, JOBS, None) if self._peering.gate.allows(JOBS.since) else None
+            jobs = await self._calls.to(node, JOBS, None)
         except DatabaseError:
             return None
+        return jobs
 
     async def _on_jobs(self, _nothing: None) -> list[JobStatus]:
         return self._host.jobs.statuses()

@@ -309,7 +309,7 @@ async def succeeds(session: Session, statement: str, *sqlstates: str) -> bool:
     return await ends_well(session.execute(statement), *sqlstates)
 
 
-async def ends_well(work: Awaitable[object], *sqlstates: str) -> bool:
+async def ends_well(work: Awaitable[Any], *sqlstates: str) -> bool:
     """The same for any work."""
     try:
         await work

@@ -66,6 +66,6 @@ async def bit_rot(world: World, node: SimNode, _seconds: float) -> None:
         copy = path.with_suffix(".toml.copy")
         if directory.files.exists(copy) and directory.files.read(copy) == directory.files.read(path):
             for one in (path, copy) if damage == "both" and path.stem in ("cluster", "metadata") else (path,):
-                directory.files.flip(one, 0)
+                node.disk.files.flip(one, 0)
     await node.crash()
     node.start()

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from math import inf
+from typing import Any
 
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.links import Link
@@ -419,7 +420,7 @@ OPERATIONS = {"restart": Faults.restart, "reload": Faults.reload, "replace": Fau
 """An operator's changes of nodes. A run has them only if it names them."""
 
 
-async def _failure_of(command: Awaitable[object]) -> str:
+async def _failure_of(command: Awaitable[Any]) -> str:
     """The SQLSTATE by which a command fails; empty if it succeeds."""
     try:
         await command

@@ -25,12 +25,12 @@ PAUSE_SECONDS_MAX: Final = 1.0
 
 
 class Kind(NamedTuple):
-    """A type, values as it prints them, and their binary form. `index`: the method that suits it."""
+    """A type, values as it prints them, and their binary form. `method`: the index that suits it."""
 
     name: str
     values: Sequence[str]
     pack: Callable[[str], bytes] | None = None
-    index: str = "btree"
+    method: str = "btree"
 
 
 INTEGER: Final = Kind("int", ("0", "-7", "2147483647"), lambda text: struct.pack("!i", int(text)))
@@ -50,7 +50,7 @@ KINDS: Final = (
     Kind("date", ("2024-02-29", "1999-12-31", "infinity")),
     Kind("timestamp", ("2024-02-29 12:00:00", "1969-01-01 00:00:00.25")),
     Kind("timestamptz", ("2024-02-29 12:00:00+00",)),
-    Kind("int[]", ("{}", "{1,2}", "{2,NULL}"), index="gin"),
+    Kind("int[]", ("{}", "{1,2}", "{2,NULL}"), method="gin"),
 )
 DEFAULTS: Final = {
     "serial": "drawn",
@@ -175,7 +175,7 @@ class Imports:
             rows += sent
             await check(command)
         for migration, sqlstate in random.sample(list(MIGRATIONS.items()), random.randint(0, 4)):
-            for statement in migration.format(t=table, index=a.index).split("; "):
+            for statement in migration.format(t=table, index=a.method).split("; "):
                 if await self._beside_readers(succeeds(session, statement, sqlstate)) and sqlstate:
                     self._wrong.append(f"{statement} has not failed")
             if sqlstate and in_block:

@@ -32,7 +32,8 @@ class Operator:
         await asyncio.sleep(client.random.uniform(0, PAUSE_SECONDS_MAX))
         client.read_metrics()
         try:
-            await self._command(client, json.loads(await client.command(STATUS, b"")))
+            status = await client.command(STATUS, b"")
+            await self._command(client, json.loads(status))
         except DatabaseError as error:
             if error.sqlstate == "XX000":
                 self._wrong.append(f"an operator was told {error!r}")

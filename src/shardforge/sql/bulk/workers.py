@@ -79,7 +79,7 @@ def call_worker(worker: Worker, method: str, arguments: Sequence[Any] = (), kind
     answer = memoryview(worker.ask(msgspec.msgpack.encode((method, arguments))))
     if not answer:
         raise StorageError("a process for bulk work has ended", "58000")
-    if answer[:1] != b"+":
+    if answer[0] != ord("+"):
         raise StorageError(*msgspec.msgpack.decode(answer[1:]))
     return msgspec.msgpack.decode(answer[1:], type=kind)
 
@@ -351,7 +351,8 @@ class Workers:
         self._count += 1
         try:
             folder = await self.blocking.run(self._new_folder)
-            worker = self._woken() or await self.blocking.run(self._launcher.start)
+            if (worker := self._woken()) is None:
+                worker = await self.blocking.run(self._launcher.start)
         except BaseException as error:
             self._count -= 1
             if isinstance(error, OSError):
