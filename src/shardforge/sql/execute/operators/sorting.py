@@ -198,7 +198,7 @@ class _FirstRows:
         best: list[Row] = []
         uncounted: list[Row] = []  # until more rows come, so that a small query counts nothing
         last: Row | None = None
-        spilled: MergeSort | None = None
+        spilled = order.merge_sort(run, account) if wanted == ALL_ROWS else None  # it hands rows out in batches
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
                 order.count_keys(uncounted, run, account)
