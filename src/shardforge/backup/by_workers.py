@@ -195,7 +195,7 @@ class FileLanding:
         came = self._came[attempt] = self._came.get(attempt, 0) + size
         waits = self._turn.locked() or self._waiting.has(attempt) or self.is_worth_files(size)
         if not self._chooser.choose("restore", came, waits=waits):
-            return await self._write_here(new_rows(data, keys), check)
+            return await self._write_here(await self._workers.blocking.run(lambda: new_rows(data, keys)), check)
         try:
             return await self._write(attempt, plan, keys, data, check)
         except StorageError as error:
