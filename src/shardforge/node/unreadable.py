@@ -23,11 +23,11 @@ def unreadable_job(host: Host, instance: Instance) -> Job:
     told: set[ShardId] = set()
 
     async def report() -> None:
-        if host.frozen.keys() - told:
-            told.update(host.frozen)
+        if damaged := host.frozen.keys() - told:
             for line in await unreadable(instance):
                 for logger in (log, error_log):
                     logger.error("%s", line)
+            told.update(damaged)
 
     return Job("unreadable rows", Lifetime.INCARNATION, report, TICK_SECONDS, at_once=True)
 

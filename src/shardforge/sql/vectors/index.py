@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from shardforge import unpatched
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import QueryError
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import outlast
@@ -176,7 +176,7 @@ class VectorIndex:
             self._give_up("does not fit into vectors.memory")
             self._task.cancel()
             await unpatched.sleep(0)  # the cancellation arrives here, and not while the entries are freed
-        except DatabaseError:
+        except BaseException:
             self._changes.noted.set()
             raise
 
@@ -275,7 +275,7 @@ class VectorIndex:
             async with self._reading() as (transaction, reader):
                 await self._enter_all(entries, transaction, reader)
                 changes.scanned(transaction.snapshot)
-        except DatabaseError:
+        except BaseException:
             changes.doubt(self._coordinator.oracle.last)
             raise
         if changes.lost:
