@@ -5,13 +5,11 @@ It decides nothing but the order of starting and stopping.
 
 from __future__ import annotations
 
-import asyncio
-
 from shardforge.config import Config
 from shardforge.config.memory import apportioned
 from shardforge.ids import META_SHARD
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import Signal, Tasks
+from shardforge.scheduler.waiting import Signal, Tasks, cancel_all
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.txn.commit_keys import CommitKeyCollector
@@ -88,9 +86,7 @@ class Store:
             task = self.host.jobs.start(job, self._tasks) if term else None
             while self.controls == term:
                 await self._changed.wait()
-            if task is not None:
-                task.cancel()
-                await asyncio.wait({task})
+            await cancel_all([task])
 
     async def end(self, *, leave: bool = True) -> None:
         """End the membership, after its sessions. The node's shards go on. `leave`: see `Membership.end`."""
