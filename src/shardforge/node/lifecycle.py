@@ -165,6 +165,7 @@ class Lifecycle:
         try:
             await self._begin_serving()
         except Exception as error:
+            log.warning("could not serve: %s", error)
             self._attempted(error)
             self._host.resign_where_damaged()
             raise
