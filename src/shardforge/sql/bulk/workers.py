@@ -21,6 +21,7 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, Protocol
@@ -363,9 +364,10 @@ class Workers:
     async def warm(self) -> None:
         """Return when a worker has loaded its libraries, for a job that is to come."""
         async with self._warming:
-            if not self._idle and not self._count:
-                async with await self.take() as work:
-                    await work.call("warm")
+            if not self._idle and not self._count and self.setting != "rows":
+                with suppress(StorageError):  # the job itself tries again, and reports it
+                    async with await self.take() as work:
+                        await work.call("warm")
 
     def _woken(self) -> Worker | None:
         """Take the living worker that has worked last, so that those that are too many end."""
