@@ -20,11 +20,13 @@ from shardforge.shard.disk.bootstrap import add_shards, open_shards
 from shardforge.shard.disk.files import DiskFiles, MemoryFiles, Shelf
 from shardforge.shard.disk.split import Division, division
 from shardforge.shard.log.consensus import FIRST, membership_of
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import BeginMerge, Commit, Outcome, Split, applied_of, decode, encode, split_in
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.storage import mvcc
 from shardforge.storage.engines import RocksEngines
+from shardforge.storage.files import no_space
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -271,6 +273,23 @@ async def test_what_was_meant_for_the_shard_before_it_was_split_is_refused(store
 
 
 # ---- crashes -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.interpreted
+async def test_a_child_starts_although_its_parent_found_no_room_at_first(tmp_path: Path, monkeypatch) -> None:
+    def refuse_once(*_arguments) -> None:
+        monkeypatch.undo()
+        raise no_space()
+
+    directory = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge")
+    store = await open_store(directory, Config(), SystemClock(), Inline())
+    await _put(store, (LOW, b"1"), (HIGH, b"2"))
+    monkeypatch.setattr(Replica, "_apply", refuse_once)
+    await asyncio.wait_for(_split(store), 20)
+    assert Replica._apply is not refuse_once
+    assert await _get(store, LOW, HIGH) == [b"1", b"2"]
+    await store.close()
+    directory.close()
 
 
 @pytest.mark.parametrize("flushed", [False, True])

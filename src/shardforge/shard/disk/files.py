@@ -130,6 +130,12 @@ class ShardFiles(ABC):
     def fork(self, division: Division, engine: Engine) -> ShardFiles | None:
         """Make the child of a split from the parent's engine, durably. Return None if it exists already."""
 
+    def give_back(self, engine: Engine, log: ShardLog) -> None:
+        """Close a split's child that no replica has taken, so that the repeated split finds it."""
+        engine.close()
+        log.close()
+        self._was_opened = False
+
     def checks(self) -> Iterator[Check]:
         """Return checks that together read the files that belong to neither the engine nor the log."""
         return iter(())

@@ -466,7 +466,12 @@ class Replica:
         since_us = self.group.now_us()
         opened = await self._with.blocking.run(lambda: fork(self.files, found, self.machine.engine))
         leads = found.leader == self._with.node and self.led_term == entry.term
-        self._apply(entry, found)
+        try:
+            self._apply(entry, found)
+        except Exception:
+            if opened is not None:
+                opened[0].give_back(opened[1], opened[2])
+            raise
         self.machine.descriptor = found.parent
         self._record_due = True
         self._with.on_split(self, found.child, opened, since_us if leads else None)
