@@ -218,10 +218,12 @@ class Client:
         return answer
 
     def read_metrics(self) -> None:
-        """Have each node compute its metrics, which it must be able to do in any state."""
+        """Have each node compute its metrics and its readiness, which it must be able to do in any state."""
         for node in self._nodes:
-            if node.running:
+            if node.running and (parts := node.node.parts) is not None:
                 node.node.metrics()
+                if node.serves:
+                    parts.safety.why_not_caught_up(node.store.membership.incarnation)
 
     async def insist(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Repeat `work` until it succeeds, with more time in each attempt."""

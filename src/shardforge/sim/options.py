@@ -9,7 +9,7 @@ from random import Random
 from shardforge.sim.faults import KINDS, OPERATIONS
 from shardforge.sim.workloads.basic import ALL_WORKLOADS, clash
 
-SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 5, (4, 1, 0), (4, 1, 1), (5, 1, 0), (6, 2, 0))
+SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 4, (4, 1, 0), (4, 1, 1), (5, 1, 0), *[(6, 2, 0)] * 2)
 """Nodes, processes on each machine, and observers."""
 BULK = ("imports", "imports", "loads", "rewrites")
 BACKUPS = ("backup", "scheduled", "", "standby", "backup", "standby", "scheduled")
@@ -40,7 +40,7 @@ class Options:
     rocksdb: bool = False
     """The nodes have real RocksDB and a columnar copy in temporary folders. Their threads make the run inexact."""
     lagging: bool = False
-    """Most clients use one node, whose disk is a little slow all the time."""
+    """Most clients use one node, whose replicas are always a little behind."""
     bulk_work: str = "auto"
     alarm: bool = False
     """Statements also switch wherever a server's alarm may stop them."""
@@ -80,7 +80,7 @@ def chosen_options(seed: int) -> Options:
         streaming=random.random() < 0.2,
         analyzing=random.random() < 0.2,
         bulk_work=random.choice(("auto", "workers", "workers", "rows")),
-        lagging=nodes > 1 and random.random() < 0.4,
+        lagging=nodes > 1 and random.random() < 0.5,
         alarm=alarm,
         rocksdb=random.random() < 0.3,
         patience=5,

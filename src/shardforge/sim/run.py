@@ -24,7 +24,7 @@ from typing import Any
 from shardforge.cluster.placement import META_VOTERS
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
-from shardforge.ids import META_SHARD, ShardId
+from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.shard.replica.replica import Replica
@@ -35,6 +35,7 @@ from shardforge.sim.cluster import FACTOR, SimNode, end_all
 from shardforge.sim.cuts import RETURN_SECONDS, CutTrials
 from shardforge.sim.faults import Faults
 from shardforge.sim.loop import SimLoop
+from shardforge.sim.network import RAFT, Parcel
 from shardforge.sim.options import Options
 from shardforge.sim.sickness import SicknessTrials
 from shardforge.sim.upgrade import Upgrade
@@ -53,7 +54,7 @@ STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much cou
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 30.0
 """Where slices are shortest, their pauses add up to ten seconds in a query over some thousand rows."""
-LAG_SECONDS = 0.01
+LAG_SECONDS = 0.02
 COMPARE_SECONDS = 0.45
 SLICE_LOOKS = (2_000, 6, 2_000, 60)
 """Yield points in a time slice, by seed: some runs switch amid nearly every statement, and others seldom."""
@@ -308,7 +309,7 @@ class _Cluster:
         """Inject the run's faults, and heal them."""
         options, seconds = self._options, self._options.minutes * 60
         if options.lagging:
-            self.world.disk_delays[self._nodes[-1].id] = LAG_SECONDS
+            self.world.intercept = partial(_delays_raft, self._nodes[-1].id)
             for client in self._clients:
                 client.home = self._nodes[-1]
         if options.cutting or options.sickening:
@@ -394,6 +395,12 @@ class _Cluster:
             elif not all(replica.is_whole for replica in copies):  # also by damage that the checksum has just met
                 wrong.append(f"shard {shard}: a replica stays damaged")
         return wrong
+
+
+def _delays_raft(lagging: NodeId, parcel: Parcel) -> bool:
+    if is_late := parcel.method == RAFT and parcel.to == lagging:
+        asyncio.get_running_loop().call_later(LAG_SECONDS, parcel.deliver)
+    return is_late
 
 
 def leftovers(nodes: Sequence[SimNode]) -> list[str]:

@@ -17,7 +17,7 @@ from typing import Any, TypeVar, cast
 
 from shardforge.backup.archive import FORMAT, Archive, Header, timeline_of
 from shardforge.backup.blocks import Codec
-from shardforge.backup.cluster import Cluster
+from shardforge.backup.cluster import PROTECTION_SECONDS, Cluster
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
@@ -40,8 +40,8 @@ TRAIL = 5
 HURRY_SECONDS = (0.05, 4.0)
 """Backups and restores are interrupted after so long."""
 KEEP_SECONDS = 30.0
-_OF_DISKS = ("53100", "58030", "58000")
-"""A disk is full or fails, or a worker has ended."""
+_EXCUSED = ("53100", "58030", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
+"""A disk is full or fails, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
 
 T = TypeVar("T")
 
@@ -165,7 +165,7 @@ class BackedUp:
             task.cancel()
             await asyncio.wait({task})
         error = None if task.cancelled() else task.exception()
-        if error is not None and not (isinstance(error, DatabaseError) and error.sqlstate in _OF_DISKS):
+        if error is not None and not (isinstance(error, DatabaseError) and error.sqlstate in _EXCUSED):
             self.wrong.append(f"a backup or restore was told {error!r}")
 
     async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:

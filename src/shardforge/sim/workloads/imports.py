@@ -50,6 +50,11 @@ KINDS: Final = (
     Kind("date", ("2024-02-29", "1999-12-31", "infinity")),
     Kind("timestamp", ("2024-02-29 12:00:00", "1969-01-01 00:00:00.25")),
     Kind("timestamptz", ("2024-02-29 12:00:00+00",)),
+    Kind("interval", ("1 day 02:00:00", "-3 mons")),
+    Kind("timetz", ("12:00:00+02",)),
+    Kind("inet", ("192.0.2.1/24", "::1/128")),
+    Kind("int4range", ("empty", "[1,5)", "(,3)"), method="gist"),
+    Kind("tsvector", ("", "'a':1,3B 'cat':2"), method="gin"),
     Kind("int[]", ("{}", "{1,2}", "{2,NULL}"), method="gin"),
 )
 DEFAULTS: Final = {
@@ -62,7 +67,13 @@ DEFAULTS: Final = {
     "text DEFAULT upper('x')": "id * (drawn = 'X')::int",
 }
 """A column that no COPY names, and an expression of it that gives rising whole numbers above 0."""
-LAYOUTS: Final = (")", ", PRIMARY KEY (id))", ", UNIQUE (id)) WITH (sharding = 'range')", ", CHECK (id > 0))")
+LAYOUTS: Final = (
+    ")",
+    ", PRIMARY KEY (id))",
+    ", UNIQUE (id)) WITH (sharding = 'range')",
+    ", CHECK (id > 0))",
+    ", PRIMARY KEY (id)) WITH (shard_key = 'id')",
+)
 MIGRATIONS: Final = {
     "CREATE INDEX ON {t} USING {index} (a)": "",
     "CREATE INDEX ON {t} (b DESC, id)": "",
@@ -72,14 +83,16 @@ MIGRATIONS: Final = {
     "ALTER TABLE {t} ALTER c TYPE text": "",
     "ALTER TABLE {t} ALTER n TYPE bigint USING n::bigint": "",
     "ALTER TABLE {t} ALTER n TYPE numeric": "",
-    "ALTER TABLE {t} ADD added serial": "",
-    "ALTER TABLE {t} SET (sharding = 'range')": "",
+    "ALTER TABLE {t} ADD added serial CHECK (added > 0)": "",
+    "CREATE INDEX ON {t} USING gin ((ARRAY[id, id % 3]))": "",
+    "ALTER TABLE {t} RESET (shard_key, sharding)": "",
     "ALTER TABLE {t} ALTER id SET NOT NULL, ADD CHECK (halved(id) >= 0)": "",
     "ALTER TABLE {t} ADD UNIQUE (id), ADD FOREIGN KEY (id) REFERENCES {t} (id)": "",
     "ALTER TABLE {t} ADD EXCLUDE (id WITH =)": "",
     "CREATE TABLE {t}_new AS TABLE {t}; DROP TABLE {t}; ALTER TABLE {t}_new RENAME TO {t}": "",
     "UPDATE {t} SET b = b; ANALYZE {t}": "",
     "CREATE UNIQUE INDEX ON {t} ((id % 4))": "23505",
+    "ALTER TABLE {t} ADD empty int, ALTER empty SET NOT NULL": "23502",
     "ALTER TABLE {t} ADD CHECK (id <> 5)": "23514",
     "ALTER TABLE {t} ADD FOREIGN KEY (id) REFERENCES shelf": "23503",
     "ALTER TABLE {t} ALTER n TYPE int USING 1 / (id - 5)": "22012",
@@ -161,13 +174,14 @@ class Imports:
             await session.execute("SET LOCAL enable_seqscan = off")
         columns = f"id int, n int, a {a.name}, b {b.name}, c {c.name}, drawn {default}"
         await session.execute(f"CREATE TABLE {table} ({columns}{(layout := random.choice(LAYOUTS))}")
-        command = f"COPY {table} (id, n, a, b, c) FROM STDIN (FORMAT {form})"
+        header = form != "binary" and random.random() < 0.3
+        command = f"COPY {table} (id, n, a, b, c) FROM STDIN (FORMAT {form}{', HEADER' * header})"
         for _ in range(random.randint(1, 2)):
             ids = [*range(len(rows) + 1, len(rows) + 1 + random.randint(*ROWS))]
             if has_duplicate := "(id)" in layout and random.random() < 0.15:
                 ids.append(random.randint(1, ids[-1]))
             sent = [(str(one), *(random.choice([*kind.values, None]) for kind in kinds)) for one in ids]
-            data = _encoded(form, (INTEGER, *kinds), sent)
+            data = b"names\n" * header + _encoded(form, (INTEGER, *kinds), sent)
             if await self._beside_readers(copy_in(session, command, data, random)) == has_duplicate:
                 self._wrong.append(f"{command} has {'missed' if has_duplicate else 'invented'} a duplicate key")
             if has_duplicate:

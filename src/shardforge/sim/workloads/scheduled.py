@@ -36,7 +36,8 @@ from shardforge.txn.store import Store
 
 DESTINATION = "s3://simulated"
 END_SCHEDULE = "ALTER SYSTEM RESET backup.destination"
-EVERY_SECONDS = (1, 1, 7)
+EVERY_SECONDS = (1, 12, 12)
+"""The long interval outlasts the periods that limits shrink. Only a patient run has the time for it."""
 OUTAGE_SECONDS = (0.1, 3.0)
 DELAY_SECONDS_MAX = 0.005
 FULL_SECONDS = 2.0
@@ -152,7 +153,8 @@ class Scheduled(BackedUp):
             self._place.full_seconds = FULL_SECONDS
             self._archive = self._place.steady_archive()
             self._wait_seconds *= client.patience
-            await client.insist(partial(set_schedule, client.random.choice(EVERY_SECONDS), "30d"))
+            every = client.random.choice(EVERY_SECONDS) if client.patience > 1 else EVERY_SECONDS[0]
+            await client.insist(partial(set_schedule, every, "30d"))
         await super().step(client)
 
     async def _operate(self, client: Client) -> None:
