@@ -12,6 +12,7 @@ from shardforge.shard.leader import garbage
 from shardforge.shard.leader.dirt_watch import DirtWatch
 from shardforge.shard.leader.resolution import Resolution
 from shardforge.shard.leader.sweep import Sweep
+from shardforge.shard.replica.compaction import Compactor
 from shardforge.shard.state import dirt
 from shardforge.shard.state.command import Outcome
 from shardforge.storage import mvcc
@@ -116,11 +117,10 @@ def test_deletions_that_are_resolved_after_their_retention_are_collected():
 @pytest.mark.parametrize("row_locks", [0, 20])
 def test_stones_stay_until_the_shard_is_compacted(monkeypatch, row_locks):
     async def scene(cluster, client):
-        await client.run("DELETE FROM t")
-        await asyncio.sleep(2 * RETENTION)
+        with patch.object(Compactor, "tick"):
+            await client.run("DELETE FROM t")
+            await asyncio.sleep(2 * RETENTION)
         assert 0 < versions(cluster) < ROWS / 4
-        for replica in cluster[1].host.replicas:
-            await replica.compactions.tick(lacks_space=True)
         await until(lambda: not versions(cluster), 5)
 
     monkeypatch.setattr("shardforge.shard.replica.compaction.MANY_KEYS", 100)
