@@ -27,8 +27,10 @@ import uvloop
 
 from bench.cpu_per_transaction import FILL_ACCOUNTS, TABLES, WORKLOADS, Client, Statement
 from bench.options import Options, parse
+from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.node import Node
+from shardforge.node.environment import Environment
 from shardforge.sql.session.session import Session
 
 T = TypeVar("T")
@@ -53,6 +55,7 @@ class Member:
                 raft=replace(config.raft, election_timeout_ms=PATIENCE_MS),
                 sql=replace(config.sql, auto_analyze=False),  # it would count for whichever workload it meets
             ),
+            Environment(clock=SystemClock(time.time_ns)),  # as the server has it
             seeds=seeds,
         )
         self._loop = uvloop.new_event_loop()

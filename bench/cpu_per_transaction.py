@@ -24,8 +24,10 @@ from typing import Any
 import uvloop
 
 from bench.options import Options, parse
+from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.node import Node
+from shardforge.node.environment import Environment
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler
 from shardforge.sql.session.session import Session
@@ -222,7 +224,8 @@ async def measure_all(options: Options) -> None:
             config,
             cluster=replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(folder / "data")),
             storage=replace(config.storage, engine=options.engine),
-        )
+        ),
+        Environment(clock=SystemClock(time.time_ns)),  # as the server has it
     )
     await node.start()
     try:
