@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -339,6 +340,7 @@ def test_a_scene_notices_a_broken_build(mutant: Any, scene: Scene, nodes: int, w
         ([NO_COMPARISON, AGES_ARE_DIFFERENCES, HORIZON_BY_DIFFERENCE], "moments", ("clock",), "expired early"),
     ],
 )
+@patch.multiple("shardforge.sim.clock_jumps", JUMPS_US=(DAYS,), SMALL_JUMPS_US=())  # shorter ones expire nothing
 def test_seeds_notice_a_broken_build(mutants: list[Any], workload: str, faults: tuple[str, ...], words: str) -> None:
     with ExitStack() as broken:
         for mutant in mutants:
