@@ -209,10 +209,9 @@ async def a_dead_reader_outlives_its_versions(s: Stage) -> None:
     reader = await s.warm_reader(4)
     await reader.run(SNAPSHOT, SCAN)
     await s.declare_dead(4)
-    garbage = s.cluster[1].services.leaders.garbage
-    collected = garbage.collected
     await s.writer.run(ADD)
-    while garbage.collected == collected:
+    replaced = s.cluster[1].services.oracle.last
+    while s.cluster[1].host.find(1).machine.collected < replaced:
         await s.writer.run("UPDATE t SET n = 1 WHERE id = 2")  # versions grow old by the timestamps after them
         await asyncio.sleep(0.1)
     assert await answers_soon(reader, "SELECT count(*) FROM t WHERE id < 2") in ([], [1])
