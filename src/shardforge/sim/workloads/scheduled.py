@@ -28,6 +28,7 @@ from shardforge.backup.schedule.series import spans_of
 from shardforge.backup.state import moment_of
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
+from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sim.clients import Client
 from shardforge.sim.workloads.backups import BackedUp, MemoryPlace, on_this_thread, operator
 from shardforge.sim.workloads.moments import as_time
@@ -144,6 +145,7 @@ class Scheduled(BackedUp):
         super().__init__()
         self._place: FlakyPlace | None = None
         self._wait_seconds = WAIT_SECONDS
+        self._last_step_us = 0
         self._verdict: list[str] | None = None
 
     async def step(self, client: Client) -> None:
@@ -156,6 +158,7 @@ class Scheduled(BackedUp):
             every = client.random.choice(EVERY_SECONDS) if client.patience > 1 else EVERY_SECONDS[0]
             await client.insist(partial(set_schedule, every, "30d"))
         await super().step(client)
+        self._last_step_us = client.time.now_us()
 
     async def _operate(self, client: Client) -> None:
         if self._place is not None and client.random.random() < 0.25:
@@ -179,9 +182,11 @@ class Scheduled(BackedUp):
         written = self._place.written
         return [
             f"the full backup {name} was given up"
-            for (name, started), (_, later) in pairwise(sorted(self._place.fulls.items()))
+            for name, started in sorted(self._place.fulls.items())[:-1]
             if f"{name}/manifest" not in written and any(fnmatch(one, f"{name}/*.sfb") for one in written)
-            if later.wanted.until - started.wanted.since < GRACE_SECONDS * 1e6 and not self._time.misled
+            # Versions that were older than this amid the faults may have given way to a full disk.
+            if self._last_step_us - Timeline(started.timeline).time_of(started.wanted.since) < GRACE_SECONDS * 1e6
+            if not self._time.misled
         ]
 
     async def _judge_schedule(self, session: Session) -> list[str]:
