@@ -72,7 +72,7 @@ asyncio.run(main())
 
 def test_a_stranger_does_not_learn_where_the_backups_are() -> None:
     backups = {"destination": "s3://vault", **described(Record(error="s3://vault is away", sqlstate="58030"))}
-    told = str(for_anybody({"shards": [], "backups": backups}))
+    told = str(for_anybody({"nodes": [], "shards": [], "backups": backups}))
     assert "58030" in told
     assert "vault" not in told
 

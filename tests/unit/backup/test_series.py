@@ -310,7 +310,8 @@ async def test_a_merge_in_a_node_rests_for_a_multiple_of_its_sorting(monkeypatch
     _, archive, _ = await unmerged(Counted(), 4)
     sleep = AsyncMock()
     clock = SimpleNamespace(time=count().__next__)
-    monkeypatch.setattr(merging, "asyncio", SimpleNamespace(sleep=sleep, get_running_loop=lambda: clock))
+    monkeypatch.setattr(merging, "asyncio", SimpleNamespace(get_running_loop=lambda: clock))
+    monkeypatch.setattr(merging, "unpatched", SimpleNamespace(sleep=sleep))
     assert await merging.merge(archive, 6.0)
     assert {call.args for call in sleep.call_args_list} == {(6.0,)}
 
