@@ -20,6 +20,8 @@ async def elect(cluster: Cluster, slow: slice, seconds: float) -> None:
     async with suffering(cluster.world, cluster.nodes[slow], "crawling-disk", 1.0):
         await asyncio.sleep(0.1)
         former.raft.become_follower(term, 0)
+        # Node 1 stands first. With a quick disk it gives up too soon, while a slow one waits for its own vote.
+        election._campaign_if_allowed(former.raft, election.Campaign.TRANSFER)
         await asyncio.sleep(seconds)
         assert any(group.is_leader and group.raft.term > term for group in groups), "no leader"
 
