@@ -63,6 +63,12 @@ async def run(session: Session, sql: str, params: tuple[Any, ...] = ()) -> list[
     return [tuple(row) for row in rows]
 
 
+async def run_each(session: Session, *statements: str) -> None:
+    """Run statements one after another."""
+    for sql in statements:
+        await run(session, sql)
+
+
 async def run_prepared(session: Session, prepared: Any, params: Any = ()) -> tuple[list[Any], str]:
     """The rows and the tag of a prepared statement, run on a stack as a server runs it."""
     return await preemptible(session.fetch_all(await preemptible(session.run(prepared, params))))

@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 from shardforge.sql.session.session import Session
+from tests.inprocess import run
 from tests.peers import until
 
 
@@ -15,3 +16,10 @@ async def until_blocked(session: Session, statement: asyncio.Task[Any]) -> None:
     before = len(waits)
     await until(lambda: statement.done() or len(waits) > before or session.lock_owner.waiting_for is not None)
     assert not statement.done(), "the statement did not wait for a lock"
+
+
+async def begin_waiting(session: Session, sql: str) -> asyncio.Task[Any]:
+    """Start a statement, and return its task when it waits for a lock."""
+    task = asyncio.create_task(run(session, sql))
+    await until_blocked(session, task)
+    return task

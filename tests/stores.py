@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, closing
+from pathlib import Path
 
+from shardforge.adapters.blocking import ThreadBlocking
+from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, unsupported
 from shardforge.ids import NodeId
@@ -15,11 +19,13 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.layout import DataDirectory
+from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import join
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.store import Store
 from tests.fabric import no_peers
+from tests.inline import Inline
 
 
 class LoneStore(Store):
@@ -95,3 +101,43 @@ async def open_store(
         directory, config, clock, blocking, no_peers(), random.Random(0), node, [node], None, None, on_failure
     )
     return await _alone(host, config, clock, blocking)
+
+
+@asynccontextmanager
+async def running_store(
+    path: Path | None = None,
+    config: Config | None = None,
+    *,
+    threads: int = 0,
+    on_failure: Callable[[Replica, Exception], None] = report_failure,
+) -> AsyncIterator[LoneStore]:
+    """A store in a data directory or in memory; closed at the end. Without threads, the loop makes blocking calls."""
+    with ExitStack() as stack:
+        directory = stack.enter_context(closing(open_directory(path))) if path else None
+        blocking = stack.enter_context(closing(ThreadBlocking(threads))) if threads else Inline()
+        store = await open_store(directory, config or Config(), SystemClock(), blocking, on_failure)
+        try:
+            yield store
+        finally:
+            await store.close()
+
+
+def open_directory(path: Path) -> DataDirectory:
+    return DataDirectory.open(path, node_id=1, cluster_name="shardforge")
+
+
+async def put_rows(store: Store, rows: dict[bytes, bytes]) -> None:
+    """Lock, write and commit rows in one transaction."""
+    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
+    await transaction.lock(list(rows), LockStrength.UPDATE, WaitPolicy.BLOCK)
+    for key, value in rows.items():
+        transaction.put(key, value)
+    await transaction.commit()
+
+
+async def get_rows(store: Store, *keys: bytes) -> list[bytes | None]:
+    """Read rows in one transaction."""
+    transaction = store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
+    found = await transaction.get_many(keys)
+    await transaction.rollback()
+    return found

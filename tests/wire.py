@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from types import TracebackType
 
+import asyncpg
+
 from shardforge.node import Node
 from tests.inprocess import MEMORY, running_node
 from tests.peers import run
@@ -153,3 +155,9 @@ class Wire:
             except asyncio.IncompleteReadError:
                 self.writer.close()
                 return found
+
+
+async def connect(node: Node) -> asyncpg.Connection:
+    """A real driver's connection, as the superuser."""
+    host, port = node.address
+    return await asyncpg.connect(host=host, port=port, user="shardforge", database="shardforge")
