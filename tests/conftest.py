@@ -21,13 +21,14 @@ from shardforge import limits
 from shardforge.adapters import logs
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.telemetry.counters import COMPILED
+from tests.asynchronous import call_with_fixtures
 from tests.e2e.servers import logged_fast_path_failures
 from tests.inprocess import turn_fast_paths_off
 from tests.paths import ROOT
 from tests.peers import run
 from tests.yields import Counting
 
-pytest_plugins = ("tests.bound_names", "tests.costs", "tests.mutants")
+pytest_plugins = ("tests.bound_names", "tests.costs", "tests.fixtures", "tests.mutants")
 
 settings.register_profile("soak", max_examples=5000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("quick", settings.get_profile("soak"), max_examples=60, derandomize=True)
@@ -124,7 +125,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     given = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}
-    run(given.get("loop", "uvloop"), lambda: pyfuncitem.obj(**given))
+    run(given.get("loop", "uvloop"), lambda: call_with_fixtures(pyfuncitem.obj, given))
     return True
 
 

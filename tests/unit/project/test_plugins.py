@@ -1,5 +1,6 @@
 """The plugins of these tests: the account of processor time, the choice of mutants, the check of patches."""
 
+import asyncio
 import subprocess
 import sys
 from collections import Counter
@@ -13,6 +14,7 @@ from shardforge.shard.leader import garbage
 from shardforge.sql.ddl.tables import alter_options
 from shardforge.telemetry.counters import COMPILED
 from tests import costs, mutants
+from tests.asynchronous import async_fixture, call_with_fixtures
 from tests.paths import ROOT
 from tests.sim import test_splits
 from tests.sim.mutation import CrashedMutantError, mutated
@@ -84,3 +86,21 @@ def test_a_mutant_that_only_crashes_is_refused(piece: str):
         assert _shout("a") != "A"
     with mutated(_shout, "text.upper()", "text.upper() * 2"):
         assert _shout("a") == "AA"
+
+
+@async_fixture
+async def events():
+    seen = ["begun"]
+    try:
+        yield seen
+    finally:
+        seen.append("ended")
+
+
+def test_an_asynchronous_fixture_begins_once_and_ends_without_hiding_a_failure(events) -> None:
+    async def fail(first, second) -> None:
+        assert first is second
+        raise LookupError(first)
+
+    with pytest.raises(LookupError, match=r"\['begun', 'ended'\]"):
+        asyncio.run(call_with_fixtures(fail, {"first": events, "second": events}))
