@@ -30,7 +30,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.large_values import AHEAD_END, STUBS_END
 from shardforge.txn.bulk.streaming import stream
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from tests.stores import LoneStore, open_store
+from tests.stores import LoneStore, open_store, running_store
 from tests.three_nodes import until
 
 KEYS = [b"h\x00\x00a", b"h\x00\x00b"]
@@ -47,23 +47,19 @@ async def commit(store: LoneStore, values: dict[bytes, bytes | None]) -> None:
 async def test_a_large_value_needs_no_intent_and_is_there_after_a_crash(tmp_path: Path) -> None:
     live, copy = tmp_path / "live", tmp_path / "copy"
     for path in (live, copy):
-        directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
-        store = await open_store(directory, Config(), SystemClock(), blocking)
-        if path is live:
-            await commit(store, {KEYS[0]: LARGE, KEYS[1]: b"beside"})
-            await commit(store, {KEYS[1]: b"later"})
-            replica = store.host.replicas[1]
-            entries = [data[1:] for _, _, data in replica.machine.log.read(2, replica.group.last_index + 1)]
-            commands = [command for data in filter(None, entries) for command in decode(data)]
-            kinds = [type(command) for command in commands if not isinstance(command, Miss)]
-            assert kinds == [Age, *[Fragment] * 8, Assemble, Commit]
-            assert max(map(len, entries)) < FRAGMENT_BYTES + 100
-            shutil.copytree(live, copy)  # what a crash at this moment leaves
-        assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
-        assert store.host.replicas[1].machine.engine.first(*mvcc.FRAGMENTS) is None
-        await store.close()
-        blocking.close()
-        directory.close()
+        async with running_store(path, threads=2) as store:
+            if path is live:
+                await commit(store, {KEYS[0]: LARGE, KEYS[1]: b"beside"})
+                await commit(store, {KEYS[1]: b"later"})
+                replica = store.host.replicas[1]
+                entries = [data[1:] for _, _, data in replica.machine.log.read(2, replica.group.last_index + 1)]
+                commands = [command for data in filter(None, entries) for command in decode(data)]
+                kinds = [type(command) for command in commands if not isinstance(command, Miss)]
+                assert kinds == [Age, *[Fragment] * 8, Assemble, Commit]
+                assert max(map(len, entries)) < FRAGMENT_BYTES + 100
+                shutil.copytree(live, copy)  # what a crash at this moment leaves
+            assert [await store.coordinator.read_latest(key) for key in KEYS] == [LARGE, b"later"]
+            assert store.host.replicas[1].machine.engine.first(*mvcc.FRAGMENTS) is None
 
 
 @pytest.mark.interpreted
@@ -103,12 +99,8 @@ async def test_pieces_that_were_written_ahead_become_the_value_or_go(tmp_path: P
 
     @asynccontextmanager
     async def shard() -> AsyncIterator[Leader]:
-        directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
-        store = await open_store(directory, Config(), SystemClock(), blocking)
-        yield store.coordinator.router.shard_of(KEYS[0]).leader
-        await store.close()
-        blocking.close()
-        directory.close()
+        async with running_store(tmp_path, threads=2) as store:
+            yield store.coordinator.router.shard_of(KEYS[0]).leader
 
     def pieces(led: Leader) -> int:
         return len(list(led.machine.engine.keys(STUBS_END, AHEAD_END)))
@@ -137,21 +129,17 @@ async def test_a_crash_between_two_fragments_loses_no_piece_and_leaves_none(tmp_
     live, copy = tmp_path / "live", tmp_path / "copy"
     parts, timestamp = [bytes([number]) * FRAGMENT_BYTES for number in range(3)], Timestamp(5)
     for path in (live, copy):
-        directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
-        store = await open_store(directory, Config(), SystemClock(), blocking)
-        led = store.coordinator.router.shard_of(KEYS[0]).leader
-        if path is live:
-            for number, part in enumerate(parts):
-                await led.ordered(Fragment(led.term, b"name", number, part, mvcc.version_key(KEYS[0], timestamp)))
-                if number == 1:
-                    await store.host.replicas[1].flusher.flush()
-            await led.ordered(Assemble(b"name", 3, 0, Commit(TxnId(1), timestamp, led.term, [(KEYS[0], b"")])))
-            shutil.copytree(live, copy)
-        assert await version_of(led, KEYS[0], INFINITY) == (timestamp, b"".join(parts))
-        assert len(list(led.machine.engine.keys(STUBS_END, AHEAD_END))) == 3
-        await store.close()
-        blocking.close()
-        directory.close()
+        async with running_store(path, threads=2) as store:
+            led = store.coordinator.router.shard_of(KEYS[0]).leader
+            if path is live:
+                for number, part in enumerate(parts):
+                    await led.ordered(Fragment(led.term, b"name", number, part, mvcc.version_key(KEYS[0], timestamp)))
+                    if number == 1:
+                        await store.host.replicas[1].flusher.flush()
+                await led.ordered(Assemble(b"name", 3, 0, Commit(TxnId(1), timestamp, led.term, [(KEYS[0], b"")])))
+                shutil.copytree(live, copy)
+            assert await version_of(led, KEYS[0], INFINITY) == (timestamp, b"".join(parts))
+            assert len(list(led.machine.engine.keys(STUBS_END, AHEAD_END))) == 3
 
 
 def applied(engine: MemoryEngine, term: int, command: Command) -> Outcome:
@@ -183,23 +171,19 @@ def test_the_next_large_value_removes_what_a_lost_leader_has_left() -> None:
 
 @pytest.mark.parametrize("reverse", [False, True])
 async def test_a_scan_reads_large_values_one_by_one(tmp_path: Path, reverse: bool) -> None:
-    directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
-    store = await open_store(directory, Config(), SystemClock(), blocking)
-    values = {b"h\x00\x00%d" % number: LARGE if number % 3 else b"small" for number in range(6)}
-    for key, value in values.items():
-        await commit(store, {key: value})
-    for end in (b"h\x00\x01", b"h\x00\x005"):
-        transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
-        chunks = [chunk async for chunk in transaction.scan(b"h\x00\x00", end, reverse=reverse)]
-        spans = [chunk async for chunk in transaction.scan_spans([(b"h\x00\x00", end)], reverse=reverse)]
-        await transaction.rollback()
-        wanted = sorted(((key, value) for key, value in values.items() if key < end), reverse=reverse)
-        for found in (chunks, spans):
-            assert [pair for chunk in found for pair in chunk] == wanted
-            assert max(sum(len(value) == len(LARGE) for _, value in chunk) for chunk in found) == 1
-    await store.close()
-    blocking.close()
-    directory.close()
+    async with running_store(tmp_path, threads=2) as store:
+        values = {b"h\x00\x00%d" % number: LARGE if number % 3 else b"small" for number in range(6)}
+        for key, value in values.items():
+            await commit(store, {key: value})
+        for end in (b"h\x00\x01", b"h\x00\x005"):
+            transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
+            chunks = [chunk async for chunk in transaction.scan(b"h\x00\x00", end, reverse=reverse)]
+            spans = [chunk async for chunk in transaction.scan_spans([(b"h\x00\x00", end)], reverse=reverse)]
+            await transaction.rollback()
+            wanted = sorted(((key, value) for key, value in values.items() if key < end), reverse=reverse)
+            for found in (chunks, spans):
+                assert [pair for chunk in found for pair in chunk] == wanted
+                assert max(sum(len(value) == len(LARGE) for _, value in chunk) for chunk in found) == 1
 
 
 @pytest.mark.parametrize(
@@ -238,22 +222,18 @@ async def test_a_commit_stays_visible_while_a_thread_turns_its_intents_into_vers
         if is_resolving:
             asyncio.run_coroutine_threadsafe(read(), loop).result()
 
-    directory, blocking = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
-    store = await open_store(directory, Config(), SystemClock(), blocking)
-    leader = store.coordinator.router.shard_of(key).leader
-    await commit(store, dict.fromkeys(keys, b"old"))
-    await commit(store, dict.fromkeys(keys))
-    await read()
-    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
-    await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    transaction.put(key, LARGE)
-    await stream(store.coordinator, transaction)
-    database = leader.engine._database
-    with patch.object(leader.engine, "_database", Mock(wraps=database, write=write)):
-        await transaction.commit()
-        await until(lambda: not leader.pending.commits)
-    await store.close()
-    blocking.close()
-    directory.close()
+    async with running_store(tmp_path, threads=2) as store:
+        leader = store.coordinator.router.shard_of(key).leader
+        await commit(store, dict.fromkeys(keys, b"old"))
+        await commit(store, dict.fromkeys(keys))
+        await read()
+        transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
+        await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+        transaction.put(key, LARGE)
+        await stream(store.coordinator, transaction)
+        database = leader.engine._database
+        with patch.object(leader.engine, "_database", Mock(wraps=database, write=write)):
+            await transaction.commit()
+            await until(lambda: not leader.pending.commits)
     assert seen[0] == ([], False)
     assert seen[-2:] == [([key], True)] * 2

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -37,10 +37,10 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, load_rows, row_of
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inline import Inline
 from tests.reshaping import map_of, settled
-from tests.stores import LoneStore, open_store, start_store
+from tests.stores import LoneStore, get_rows, open_store, put_rows, running_store, start_store
 
 APPLIED, REFUSED = Outcome.APPLIED, Outcome.REFUSED
 RC, RR, SER = Isolation
@@ -155,28 +155,22 @@ def test_a_merge_of_another_state_or_serving_term_is_refused(command: Command) -
 # ---- a store that goes on ------------------------------------------------------------------------------
 
 
-def _on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
-    async def run() -> None:
-        store = await _start({shard.id: MemoryFiles() for shard in initial_shards(2, [NODE])})
-        try:
-            await asyncio.wait_for(test(store), 10)
-        finally:
-            await store.close()
-
-    asyncio.run(run())
+@async_fixture
+async def store() -> AsyncIterator[LoneStore]:
+    store = await _start({shard.id: MemoryFiles() for shard in initial_shards(2, [NODE])})
+    try:
+        async with asyncio.timeout(10):
+            yield store
+    finally:
+        await store.close()
 
 
 def _on_disk(path: Path, test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
-        directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
         config = Config()
         config = replace(config, sharding=replace(config.sharding, strategy="hash", initial_shard_count=2))
-        store = await open_store(directory, config, SystemClock(), Inline())
-        try:
+        async with running_store(path, config) as store:
             await asyncio.wait_for(test(store), 10)
-        finally:
-            await store.close()
-            directory.close()
 
     asyncio.run(run())
 
@@ -192,41 +186,25 @@ async def _start(files: dict[ShardId, MemoryFiles]) -> LoneStore:
     )
 
 
-async def _put(store: LoneStore, *pairs: tuple[bytes, bytes]) -> None:
-    transaction = store.coordinator.begin(RC)
-    await transaction.lock([key for key, _ in pairs], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    for key, value in pairs:
-        transaction.put(key, value)
-    await transaction.commit()
-
-
-async def _get(store: LoneStore, *keys: bytes) -> list[bytes | None]:
-    transaction = store.coordinator.begin(RC, read_only=True)
-    found = await transaction.get_many(keys)
-    await transaction.rollback()
-    return found
-
-
 async def _merge_them(store: LoneStore) -> ShardId:
     return await (await map_of(store)).merge(ShardId(1))
 
 
-@given_by(_on_store)
 async def test_rows_and_locks_outlive_a_merge(store: LoneStore) -> None:
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
+    await put_rows(store, {LOW: b"1", HIGH: b"2"})
     past = store.coordinator.oracle.last
-    await _put(store, (LOW, b"3"), (HIGH, b"4"))
+    await put_rows(store, {LOW: b"3", HIGH: b"4"})
     holder = store.coordinator.begin(SER)
     assert await holder.get(HIGH) == b"4"
     await holder.lock([HIGH], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    waiting = asyncio.create_task(_put(store, (HIGH, b"late")))
+    waiting = asyncio.create_task(put_rows(store, {HIGH: b"late"}))
     assert await _merge_them(store) == 2
     assert [s.id for s in store.router.shards] == [1, 0]
     assert not waiting.done()
     holder.put(HIGH, b"5")
     await holder.commit()
     await waiting
-    assert await _get(store, LOW, HIGH) == [b"3", b"late"]
+    assert await get_rows(store, LOW, HIGH) == [b"3", b"late"]
     left = store.host.find(ShardId(1))
     assert left is not None
     assert mvcc.read(left.machine.engine, HIGH, past) == b"2"
@@ -235,17 +213,16 @@ async def test_rows_and_locks_outlive_a_merge(store: LoneStore) -> None:
     assert store.metrics()["merges_total"] == 1
 
 
-@given_by(_on_store)
 async def test_a_scan_that_began_before_a_merge_finds_what_came_with_it(store: LoneStore) -> None:
     """Its view of the left one is of a moment when that did not have the right one's rows."""
 
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
+    await put_rows(store, {LOW: b"1", HIGH: b"2"})
     await store.drain()
     reader = store.coordinator.begin(RR, read_only=True)
     with closing(reader.open_scan([(b"h", MID), (MID, b"i")], reverse=False)) as scan:
         found = await scan.next(1)
         await _merge_them(store)
-        await _put(store, (HIGH, b"3"))
+        await put_rows(store, {HIGH: b"3"})
         found += await scan.next(9)
     assert found == [(LOW, b"1"), (HIGH, b"2")]
     await reader.rollback()
@@ -257,7 +234,7 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
 ) -> None:
     async def test(store: LoneStore) -> None:
         pairs = [(b"h\x00\x30%04d" % number, b"%d" % number) for number in range(500)]
-        await _put(store, *pairs)
+        await put_rows(store, dict(pairs))
         expected = pairs[::-1] if reverse else pairs
         reader = store.coordinator.begin(RR, read_only=True)
         chunks = reader.scan(MID, b"i", reverse=reverse)
@@ -265,7 +242,7 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
         assert 0 < len(found) < len(pairs)
         await _merge_them(store)
         await store.host.drop(ShardId(2))
-        await _put(store, (pairs[250][0], b"later"), (pairs[499][0], b"later"))
+        await put_rows(store, {pairs[250][0]: b"later", pairs[499][0]: b"later"})
         found += [pair async for chunk in chunks for pair in chunk]
         assert found == expected
         await reader.rollback()
@@ -277,7 +254,7 @@ def test_a_slow_reader_goes_on_on_another_node_when_the_replica_it_reads_is_remo
 @patch("shardforge.shard.client.client.UNREACHABLE_SECONDS", 0.05)
 def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path: Path) -> None:
     async def test(store: LoneStore) -> None:
-        await _put(store, *((b"h\x00\x30%04d" % number, b"x") for number in range(500)))
+        await put_rows(store, {b"h\x00\x30%04d" % number: b"x" for number in range(500)})
         reader = store.coordinator.begin(RR, read_only=True)
         chunks = reader.scan(MID, b"i")
         await anext(chunks)
@@ -291,7 +268,6 @@ def test_a_slow_reader_of_a_replica_that_is_nowhere_else_gets_an_error(tmp_path:
     _on_disk(tmp_path, test)
 
 
-@given_by(_on_store)
 async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: LoneStore) -> None:
     right = store.host.replicas[2]
     term = right.led_term
@@ -302,9 +278,8 @@ async def test_what_was_meant_for_the_right_one_is_refused_afterwards(store: Lon
     assert await outcome is REFUSED
 
 
-@given_by(_on_store)
 async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore) -> None:
-    await _put(store, (HIGH, b"2" * 1000))
+    await put_rows(store, {HIGH: b"2" * 1000})
     await settled(store)
     before = load_rows(store.host.meta.machine.engine)
     with patch.object(shard_map, "MERGED_BYTES_MAX", 100), pytest.raises(QueryError, match="too large"):
@@ -312,7 +287,7 @@ async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore)
     with patch.object(shard_map, "COPY_SECONDS", 0), pytest.raises(ConsensusError, match="takes too long"):
         await _merge_them(store)
     assert load_rows(store.host.meta.machine.engine) == before
-    await _put(store, (HIGH, b"3"))
+    await put_rows(store, {HIGH: b"3"})
     assert len(store.router.shards) == 3
     for shard in (0, 2):
         with pytest.raises(QueryError, match="meta shard"):
@@ -320,7 +295,7 @@ async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore)
     with pytest.raises(QueryError, match="no shard"):
         await (await map_of(store)).merge(ShardId(9))
     await _merge_them(store)
-    assert await _get(store, HIGH) == [b"3"]
+    assert await get_rows(store, HIGH) == [b"3"]
 
 
 # ---- crashes -------------------------------------------------------------------------------------------
@@ -336,13 +311,13 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
 
     async def first() -> None:
         store = await _start(files)
-        await _put(store, (LOW, b"1"), (HIGH, b"2"))
+        await put_rows(store, {LOW: b"1", HIGH: b"2"})
         await store.drain()
         _, left, right = store.host.replicas
         before = right.descriptor
         if step == "whole":
             await _merge_them(store)
-            await _put(store, (HIGH, b"3"))
+            await put_rows(store, {HIGH: b"3"})
         else:
             row = ShardRow(before.id, before.span, before.epoch, NOBODY, left.id)
             former = await map_of(store)
@@ -367,13 +342,13 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
         await settled(store)
         ended = step in ("merged", "whole")
         assert len(store.router.shards) == (2 if ended else 3)
-        assert await _get(store, LOW, HIGH) == [b"1", b"3" if step == "whole" else b"2"]
-        await _put(store, (HIGH, b"4"))
-        assert await _get(store, HIGH) == [b"4"]
+        assert await get_rows(store, LOW, HIGH) == [b"1", b"3" if step == "whole" else b"2"]
+        await put_rows(store, {HIGH: b"4"})
+        assert await get_rows(store, HIGH) == [b"4"]
         assert load_rows(store.host.meta.machine.engine)[ShardId(2)].ended == ended
         if not ended:
             await _merge_them(store)
-            assert await _get(store, LOW, HIGH) == [b"1", b"4"]
+            assert await get_rows(store, LOW, HIGH) == [b"1", b"4"]
         await store.kill()
 
     asyncio.run(first())
@@ -390,7 +365,7 @@ def test_a_merged_shard_is_whole_on_disk_without_the_right_one(tmp_path: Path) -
         config = replace(config, sharding=replace(config.sharding, strategy="hash", initial_shard_count=2))
         store = await open_store(directory, config, SystemClock(), Inline())
         if merges:
-            await _put(store, (LOW, b"1"), (HIGH, b"2"))
+            await put_rows(store, {LOW: b"1", HIGH: b"2"})
             await _merge_them(store)
             left = store.host.find(ShardId(1))
             assert left is not None
@@ -399,7 +374,7 @@ def test_a_merged_shard_is_whole_on_disk_without_the_right_one(tmp_path: Path) -
             await store.host.drop(ShardId(2))
             directory.remove_shard(2)
         else:
-            assert await _get(store, LOW, HIGH) == [b"1", b"2"]
+            assert await get_rows(store, LOW, HIGH) == [b"1", b"2"]
         await store.close()
         directory.close()
 

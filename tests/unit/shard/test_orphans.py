@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.calls.reads import Close
@@ -16,8 +15,7 @@ from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import CommitRecord, Outcome, Prepare, Resolve, record_of
 from tests.asynchronous import given_by
-from tests.inline import Inline
-from tests.stores import LoneStore, open_store
+from tests.stores import LoneStore, running_store
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, strategy="hash", initial_shard_count=2))
 ANCHOR = b"h\x00\x00a"
@@ -27,11 +25,8 @@ TXN = TxnId(99)
 
 def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     async def run() -> None:
-        store = await open_store(None, CONFIG, SystemClock(), Inline())
-        try:
+        async with running_store(config=CONFIG) as store:
             await asyncio.wait_for(test(store), 5)
-        finally:
-            await store.close()
 
     asyncio.run(run())
 

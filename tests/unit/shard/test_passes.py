@@ -16,8 +16,8 @@ from shardforge.ports import Synced
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Collect, Outcome
 from tests.inline import Inline
-from tests.stores import open_store
-from tests.unit.shard.test_replica import A, B, directory, write
+from tests.stores import open_directory, open_store, put_rows
+from tests.unit.shard.test_replica import A, B
 
 
 class HeldDisk(Inline):
@@ -43,12 +43,12 @@ class Turn(NamedTuple):
 
 @asynccontextmanager
 async def turn_of_two_shards(folder: Path) -> AsyncIterator[Turn]:
-    data, disk = directory(folder / "data"), HeldDisk()
+    data, disk = open_directory(folder / "data"), HeldDisk()
     config = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
     store = await open_store(data, config, SystemClock(), disk, lambda *_: None)
     try:
-        await write(store, {A: b"1"})
-        await write(store, {B: b"1"})
+        await put_rows(store, {A: b"1"})
+        await put_rows(store, {B: b"1"})
         replicas = store.host.replicas[1:]
         disk.file = replicas[0].machine.log._descriptor
         yield Turn(replicas, [replica.ordered(Collect(())) for replica in replicas], *await disk.held)

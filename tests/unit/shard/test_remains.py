@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.adapters.blocking import ThreadBlocking
-from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import ShardId
@@ -23,9 +21,8 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.options import files_of
 from shardforge.storage.wal.format import unpack_mark
-from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
-from tests.stores import LoneStore, open_store
+from tests.stores import LoneStore, put_rows, running_store
 
 SHARD = ShardId(1)
 KEYS = [b"h\x00\x00%03d" % number for number in range(40)]
@@ -36,20 +33,8 @@ SHORT_LOG = replace(Config(), raft=replace(Config().raft, snapshot_interval_entr
 @asynccontextmanager
 async def running(path: Path, config: Config | None = None) -> AsyncIterator[LoneStore]:
     """The store of a lone node."""
-    directory, blocking = DataDirectory.open(path, node_id=1, cluster_name="shardforge"), ThreadBlocking(2)
-    store = await open_store(directory, config or Config(), SystemClock(), blocking, lambda *_: None)
-    yield store
-    await store.close()
-    blocking.close()
-    directory.close()
-
-
-async def write(store: LoneStore, key: bytes, value: bytes) -> None:
-    """Commit one row."""
-    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
-    await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    transaction.put(key, value)
-    await transaction.commit()
+    async with running_store(path, config, threads=2, on_failure=lambda *_: None) as store:
+        yield store
 
 
 async def values(store: LoneStore) -> list[bytes | None]:
@@ -67,9 +52,9 @@ async def fill(path: Path, config: Config | None = None, *, crash: bool = False)
     live = path / "live" if crash else path
     async with running(live, config) as store:
         for key in KEYS:
-            await write(store, key, b"row " + key)
+            await put_rows(store, {key: b"row " + key})
         while config is SHORT_LOG and replica_of(store).machine.log.base_index <= FIRST:  # it is cut behind a flush
-            await write(store, KEYS[-1], ROWS[-1])
+            await put_rows(store, {KEYS[-1]: ROWS[-1]})
         if crash:
             shutil.copytree(live, path, dirs_exist_ok=True, ignore=shutil.ignore_patterns("live"))
     if crash:
@@ -108,7 +93,7 @@ async def test_data_files_are_made_anew_from_a_whole_log(tmp_path: Path, pattern
         assert await values(store) == ROWS
         assert not store.host.frozen
         assert "made anew from its log" in store.host.repaired[0]
-        await write(store, KEYS[0], b"later")
+        await put_rows(store, {KEYS[0]: b"later"})
     async with running(tmp_path) as store:
         assert await values(store) == [b"later", *ROWS[1:]]
         assert not store.host.repaired
@@ -143,9 +128,9 @@ async def three_files(path: Path) -> list[Path]:
         engine = replica_of(store).machine.engine
         engine.flush()
         engine.compact(b"", b"\xff" * 8)
-        await write(store, KEYS[0], ROWS[0])
+        await put_rows(store, {KEYS[0]: ROWS[0]})
         engine.flush()
-        await write(store, KEYS[1], ROWS[1])
+        await put_rows(store, {KEYS[1]: ROWS[1]})
     files = sorted(file for file, _, _ in files_of(manifest_of(shard).parent))
     assert len(files) == 3
     return files
@@ -179,7 +164,7 @@ async def test_a_damaged_log_costs_nothing_that_the_data_files_have(tmp_path: Pa
         assert await values(store) == ROWS
         assert not store.host.frozen
         assert "Nothing is lost" in store.host.repaired[0]
-        await write(store, KEYS[0], b"later")
+        await put_rows(store, {KEYS[0]: b"later"})
     assert list((tmp_path / "damaged").glob("shard_001.wal.1/*.log"))
 
 
@@ -215,7 +200,7 @@ async def test_a_log_that_lacks_what_the_data_files_have_costs_nothing(tmp_path:
     async with running(tmp_path) as store:
         assert await values(store) == ROWS
         assert not store.host.frozen
-        await write(store, KEYS[0], b"later")
+        await put_rows(store, {KEYS[0]: b"later"})
 
 
 async def test_clients_are_told_which_rows_lack_lost_commits(tmp_path: Path) -> None:
@@ -257,6 +242,6 @@ async def test_the_catalog_goes_on_without_what_its_log_lost(tmp_path: Path) -> 
     async with running(tmp_path) as store:
         before = store.coordinator.oracle.last
         assert await values(store) == ROWS
-        await write(store, KEYS[0], b"later")
+        await put_rows(store, {KEYS[0]: b"later"})
         assert store.coordinator.oracle.last > before
         assert "shard 0: the log was damaged" in store.host.repaired[0]

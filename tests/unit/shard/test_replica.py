@@ -50,14 +50,12 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineError
 from shardforge.storage.files import OsFiles
-from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
-from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.peers import until
-from tests.stores import open_store, start_store
+from tests.stores import open_directory, put_rows, running_store, start_store
 
 A, B = b"h\x00\x00a", b"h\x00\x3fb"
 ONE = [NodeId(1)]
@@ -230,40 +228,22 @@ def test_a_timestamp_that_is_reserved_is_left_out_and_reached():
 # ---- a store on real files ---------------------------------------------------------------------------
 
 
-def directory(path) -> DataDirectory:
-    return DataDirectory.open(path, node_id=1, cluster_name="shardforge")
-
-
-async def write(store, values) -> None:
-    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
-    await transaction.lock(list(values), LockStrength.UPDATE, WaitPolicy.BLOCK)
-    for key, value in values.items():
-        transaction.put(key, value)
-    await transaction.commit()
-
-
 def test_a_restart_finds_everything_and_cuts_its_log(tmp_path):
     config = replace(Config(), raft=replace(Config().raft, snapshot_interval_entries=5, max_log_entries=8))
 
     async def session(first: int) -> int:
-        data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-        store = await open_store(data, config, SystemClock(), blocking)
-        try:
+        async with running_store(tmp_path / "data", config, threads=4) as store:
             if first:
                 assert await store.coordinator.read_latest(A) == b"%d" % (first - 1)
                 assert await store.coordinator.read_latest(B) == b"%d" % (first - 1)
             for number in range(first, first + 40):
-                await write(store, {A: b"%d" % number, B: b"%d" % number})
+                await put_rows(store, {A: b"%d" % number, B: b"%d" % number})
             replica = store.router.shard_of(A).leader.replica
             await replica.flusher.flush()
             await replica.drain()
             await asyncio.sleep(0)
             assert replica.machine.log.base_index > first, "the log is cut behind the flush"
             return store.oracle.last
-        finally:
-            await store.close()
-            blocking.close()
-            data.close()
 
     last = asyncio.run(session(0))
     assert asyncio.run(session(40)) > last
@@ -272,10 +252,8 @@ def test_a_restart_finds_everything_and_cuts_its_log(tmp_path):
 @pytest.mark.parametrize("much", [True, False])
 def test_a_span_that_is_emptied_after_much_work_is_followed_by_a_flush(tmp_path, much):
     async def run() -> bool:
-        data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-        store = await open_store(data, Config(), SystemClock(), blocking)
-        try:
-            await write(store, {A: bytes((2 << 20) if much else 100)})
+        async with running_store(tmp_path / "data", threads=4) as store:
+            await put_rows(store, {A: bytes((2 << 20) if much else 100)})
             replica = store.router.shard_of(A).leader.replica
             with patch.object(replica.compactions, "cleared"):  # the compactor flushes too, whenever its thread runs
                 await store.coordinator.clear([(A, A + b"\0")], 0)
@@ -283,160 +261,137 @@ def test_a_span_that_is_emptied_after_much_work_is_followed_by_a_flush(tmp_path,
             await replica.flusher.wait_until_idle()
             engine = replica.machine.engine
             return engine._flushed == engine._cleared == 1
-        finally:
-            await store.close()
-            blocking.close()
-            data.close()
 
     assert asyncio.run(run()) is much
 
 
 @pytest.mark.interpreted
 async def test_an_engine_that_takes_no_writes_stops_commits_and_nothing_else(tmp_path):
-    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-    store = await open_store(data, Config(), SystemClock(), blocking)
-    await write(store, {A: b"before"})
-    engine = store.router.shard_of(A).leader.machine.engine
-    triggers = {"level0_file_num_compaction_trigger": "9", "level0_slowdown_writes_trigger": "1"}
-    engine._database.set_options({**triggers, "level0_stop_writes_trigger": "1"})
-    engine.flush()
-    assert engine.write_rate() == 0
-    room = store.router.shard_of(A).leader.machine.room
-    with patch.object(room, "wait", wraps=room.wait) as waiting_for_room:
-        commit = asyncio.create_task(write(store, {A: b"after"}))
-        await until(lambda: commit.done() or waiting_for_room.called)
-    assert not commit.done(), "a write would have held this loop as well"
-    assert await store.coordinator.read_latest(B) is None
-    engine._database.set_options({"level0_slowdown_writes_trigger": "20", "level0_stop_writes_trigger": "36"})
-    await commit
-    assert await store.coordinator.read_latest(A) == b"after"
-    await store.close()
-    blocking.close()
-    data.close()
+    async with running_store(tmp_path / "data", threads=4) as store:
+        await put_rows(store, {A: b"before"})
+        engine = store.router.shard_of(A).leader.machine.engine
+        triggers = {"level0_file_num_compaction_trigger": "9", "level0_slowdown_writes_trigger": "1"}
+        engine._database.set_options({**triggers, "level0_stop_writes_trigger": "1"})
+        engine.flush()
+        assert engine.write_rate() == 0
+        room = store.router.shard_of(A).leader.machine.room
+        with patch.object(room, "wait", wraps=room.wait) as waiting_for_room:
+            commit = asyncio.create_task(put_rows(store, {A: b"after"}))
+            await until(lambda: commit.done() or waiting_for_room.called)
+        assert not commit.done(), "a write would have held this loop as well"
+        assert await store.coordinator.read_latest(B) is None
+        engine._database.set_options({"level0_slowdown_writes_trigger": "20", "level0_stop_writes_trigger": "36"})
+        await commit
+        assert await store.coordinator.read_latest(A) == b"after"
 
 
 @pytest.mark.interpreted
 async def test_an_engine_that_refuses_to_write_is_opened_again_and_has_everything(tmp_path, monkeypatch):
     monkeypatch.setattr(reopening, "PAUSES", (0.01, 0.01))
-    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-    store = await open_store(data, Config(), SystemClock(), blocking, lambda *_: None)
-    await write(store, {A: b"kept"})
-    replica = store.router.shard_of(A).leader.replica
+    async with running_store(tmp_path / "data", threads=4, on_failure=lambda *_: None) as store:
+        await put_rows(store, {A: b"kept"})
+        replica = store.router.shard_of(A).leader.replica
 
-    def fail(_engine: RocksEngine) -> None:
-        raise EngineError("Too many open files")
+        def fail(_engine: RocksEngine) -> None:
+            raise EngineError("Too many open files")
 
-    with monkeypatch.context() as broken:
-        broken.setattr(RocksEngine, "flush", fail)
-        await replica.flusher.flush()
-    assert isinstance(replica.failure, EngineError)
-    assert not replica.group.is_leader, "who asks for the leader is sent to one that works"
-    async with asyncio.timeout(10):
-        while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-    assert mvcc.version_at(again.machine.engine, A, INFINITY).value == b"kept"
-    await write(store, {A: b"again"})
-    assert store.router.shard_of(A).leader.replica is again
-    await store.close()
-    blocking.close()
-    data.close()
+        with monkeypatch.context() as broken:
+            broken.setattr(RocksEngine, "flush", fail)
+            await replica.flusher.flush()
+        assert isinstance(replica.failure, EngineError)
+        assert not replica.group.is_leader, "who asks for the leader is sent to one that works"
+        async with asyncio.timeout(10):
+            while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        assert mvcc.version_at(again.machine.engine, A, INFINITY).value == b"kept"
+        await put_rows(store, {A: b"again"})
+        assert store.router.shard_of(A).leader.replica is again
 
 
 async def test_a_node_can_tell_of_a_replica_that_is_closed(tmp_path):
     """So is one that could not be opened again. Reports of all shards must go on, or none is ever replaced."""
-    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-    store = await open_store(data, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).leader.replica
-    await replica.close()
-    sizes = {shard.shard: shard.bytes for shard in Reporter(store.services, SystemClock()).report("", "", "").shards}
-    assert sizes[replica.id] == 0
-    assert store.host.unwritten_bytes() >= 0
-    await store.close()
-    blocking.close()
-    data.close()
+    async with running_store(tmp_path / "data", threads=4) as store:
+        replica = store.router.shard_of(A).leader.replica
+        await replica.close()
+        sizes = {
+            shard.shard: shard.bytes for shard in Reporter(store.services, SystemClock()).report("", "", "").shards
+        }
+        assert sizes[replica.id] == 0
+        assert store.host.unwritten_bytes() >= 0
 
 
 async def test_writes_go_on_when_a_compaction_has_met_damage(tmp_path):
-    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-    store = await open_store(data, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).leader.replica
-    store.coordinator.frozen = {}  # as where other nodes have the shard
-    small, large, spoiled = (A + bytes((number,)) for number in range(3))  # the last one in a block of its own
-    for number in range(2):
-        values = random.Random(number)
-        await write(store, {small: b"before", large: values.randbytes(20_000), spoiled: values.randbytes(20_000)})
-        await replica.flusher.flush()
-    await write(store, {small: b"newest"})
-    for path in replica.machine.engine.path.glob("*.sst"):
-        content = bytearray(path.read_bytes())
-        content[30_000] ^= 1
-        path.write_bytes(content)
-    replica.machine.engine.compact(b"", b"w")
-    with pytest.raises(DamageError):
-        replica.machine.engine.write_rate()
-    reader = replica.machine.engine.snapshot()
-    async with asyncio.timeout(10):
-        await write(store, {large: b"after"})
-        await write(store, {large: b"and again"})
-    assert replica.failure is None
-    assert replica.damage is not None, "another replica is to take its place"
-    assert mvcc.version_at(replica.machine.engine, large, INFINITY).value == b"and again"
-    assert (
-        mvcc.version_at(replica.machine.engine, small, INFINITY).value
-        == mvcc.version_at(reader, small, INFINITY).value
-        == b"newest"
-    )
-    await store.close()
-    blocking.close()
-    data.close()
+    async with running_store(tmp_path / "data", threads=4) as store:
+        replica = store.router.shard_of(A).leader.replica
+        store.coordinator.frozen = {}  # as where other nodes have the shard
+        small, large, spoiled = (A + bytes((number,)) for number in range(3))  # the last one in a block of its own
+        for number in range(2):
+            values = random.Random(number)
+            await put_rows(
+                store, {small: b"before", large: values.randbytes(20_000), spoiled: values.randbytes(20_000)}
+            )
+            await replica.flusher.flush()
+        await put_rows(store, {small: b"newest"})
+        for path in replica.machine.engine.path.glob("*.sst"):
+            content = bytearray(path.read_bytes())
+            content[30_000] ^= 1
+            path.write_bytes(content)
+        replica.machine.engine.compact(b"", b"w")
+        with pytest.raises(DamageError):
+            replica.machine.engine.write_rate()
+        reader = replica.machine.engine.snapshot()
+        async with asyncio.timeout(10):
+            await put_rows(store, {large: b"after"})
+            await put_rows(store, {large: b"and again"})
+        assert replica.failure is None
+        assert replica.damage is not None, "another replica is to take its place"
+        assert mvcc.version_at(replica.machine.engine, large, INFINITY).value == b"and again"
+        assert (
+            mvcc.version_at(replica.machine.engine, small, INFINITY).value
+            == mvcc.version_at(reader, small, INFINITY).value
+            == b"newest"
+        )
 
 
 async def test_an_engine_that_a_compaction_stopped_gets_from_the_log_what_was_only_in_memory():
-    blocking = ThreadBlocking(4)
-    store = await open_store(None, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).leader.replica
-    first, second, third = (A + bytes((number,)) for number in range(3))
-    await write(store, {first: b"flushed"})
-    await replica.flusher.flush()
-    await write(store, {second: b"only in memory"})
-    replica.machine.engine.spoiled, replica.machine.engine.compacted_damage = frozenset((b"spoiled",)), True
-    await write(store, {third: b"after"})
-    found = [mvcc.version_at(replica.machine.engine, key, INFINITY).value for key in (first, second, third)]
-    assert found == [b"flushed", b"only in memory", b"after"]
-    await store.close()
-    blocking.close()
+    async with running_store(threads=4) as store:
+        replica = store.router.shard_of(A).leader.replica
+        first, second, third = (A + bytes((number,)) for number in range(3))
+        await put_rows(store, {first: b"flushed"})
+        await replica.flusher.flush()
+        await put_rows(store, {second: b"only in memory"})
+        replica.machine.engine.spoiled, replica.machine.engine.compacted_damage = frozenset((b"spoiled",)), True
+        await put_rows(store, {third: b"after"})
+        found = [mvcc.version_at(replica.machine.engine, key, INFINITY).value for key in (first, second, third)]
+        assert found == [b"flushed", b"only in memory", b"after"]
 
 
 @pytest.mark.interpreted
 async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp_path, monkeypatch):
     monkeypatch.setattr(reopening, "PAUSES", (0.01,))
-    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-    store = await open_store(data, Config(), SystemClock(), blocking, lambda *_: None)
-    await write(store, {A: b"kept"})
-    replica = store.router.shard_of(A).leader.replica
-    attempts = []
+    async with running_store(tmp_path / "data", threads=4, on_failure=lambda *_: None) as store:
+        await put_rows(store, {A: b"kept"})
+        replica = store.router.shard_of(A).leader.replica
+        attempts = []
 
-    def fail(*_) -> None:
-        attempts.append(1)
-        raise OSError(errno.EIO, "Input/output error")
+        def fail(*_) -> None:
+            attempts.append(1)
+            raise OSError(errno.EIO, "Input/output error")
 
-    with monkeypatch.context() as broken:
-        broken.setattr(OsFiles, "sync", fail)
-        broken.setattr(ThreadBlocking, "sync_files", lambda pool, files, done: sync_each(pool, fail, files, done))
-        with pytest.raises(TransactionError) as caught:
-            await write(store, {A: b"lost, or not"})
-        assert caught.value.sqlstate == "40003"
+        with monkeypatch.context() as broken:
+            broken.setattr(OsFiles, "sync", fail)
+            broken.setattr(ThreadBlocking, "sync_files", lambda pool, files, done: sync_each(pool, fail, files, done))
+            with pytest.raises(TransactionError) as caught:
+                await put_rows(store, {A: b"lost, or not"})
+            assert caught.value.sqlstate == "40003"
+            async with asyncio.timeout(10):
+                while len(attempts) < 4:  # noqa: ASYNC110
+                    await asyncio.sleep(0.01)
+            assert store.host.find(replica.id) is replica, "it is the only copy, so it is not given up"
         async with asyncio.timeout(10):
-            while len(attempts) < 4:  # noqa: ASYNC110
+            while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-        assert store.host.find(replica.id) is replica, "it is the only copy, so it is not given up"
-    async with asyncio.timeout(10):
-        while (again := store.host.find(replica.id)) is replica or not again.led_term:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-    assert mvcc.version_at(again.machine.engine, A, INFINITY).value in (b"kept", b"lost, or not")
-    await store.close()
-    blocking.close()
-    data.close()
+        assert mvcc.version_at(again.machine.engine, A, INFINITY).value in (b"kept", b"lost, or not")
 
 
 def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(monkeypatch):
@@ -454,8 +409,7 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
         assert not tasks._running
         attempts.consider(replica, StorageError("could not write the log"))
         async with asyncio.timeout(5):
-            while not given_up:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+            await until(lambda: given_up)
         await tasks.stop()
 
     asyncio.run(test())
@@ -463,22 +417,18 @@ def test_a_replica_whose_disk_stays_ill_is_given_up_where_others_have_the_shard(
 
 
 async def test_a_replica_is_closed_once_whoever_asks_and_whoever_is_cancelled(tmp_path):
-    data, blocking = directory(tmp_path / "data"), ThreadBlocking(4)
-    store = await open_store(data, Config(), SystemClock(), blocking)
-    replica = store.router.shard_of(A).leader.replica
-    first = asyncio.create_task(replica.close())
-    await asyncio.sleep(0)
-    first.cancel()
-    await asyncio.gather(replica.close(), replica.close())
-    assert first.cancelled()
-    assert replica.machine.cache not in replica._with.cache_memory._caches
-    await store.close()
-    blocking.close()
-    data.close()
+    async with running_store(tmp_path / "data", threads=4) as store:
+        replica = store.router.shard_of(A).leader.replica
+        first = asyncio.create_task(replica.close())
+        await asyncio.sleep(0)
+        first.cancel()
+        await asyncio.gather(replica.close(), replica.close())
+        assert first.cancelled()
+        assert replica.machine.cache not in replica._with.cache_memory._caches
 
 
 def test_the_folders_are_the_shard_map_from_the_first_start_on(tmp_path):
-    data = directory(tmp_path / "data")
+    data = open_directory(tmp_path / "data")
     made, _ = open_shards(data, 3, ONE)
     assert open_shards(data, 7, ONE) == (sorted(made, key=lambda shard: shard.id), {})
     data.remove_shard(2)
@@ -488,7 +438,7 @@ def test_the_folders_are_the_shard_map_from_the_first_start_on(tmp_path):
 
 
 def test_a_first_start_cut_short_is_made_anew(tmp_path):
-    data = directory(tmp_path / "data")
+    data = open_directory(tmp_path / "data")
     open_shards(data, 3, ONE)
     data.remove_shard(0)
     data.remove_shard(1)
@@ -508,7 +458,7 @@ async def entries_of(store, turns_between: int, writes: int) -> int:
     before = store.host.counters.entries
     begun = []
     for number in range(writes):
-        begun.append(asyncio.create_task(write(store, {A + b"%d" % number: b"1"})))
+        begun.append(asyncio.create_task(put_rows(store, {A + b"%d" % number: b"1"})))
         for _ in range(turns_between):
             await asyncio.sleep(0)
     await asyncio.gather(*begun)
@@ -542,7 +492,7 @@ def on_failing_logs(test) -> None:
             Inline(),
             lambda replica, _: stopped.append(replica.id),
         )
-        await write(store, {A: b"1", B: b"1"})
+        await put_rows(store, {A: b"1", B: b"1"})
         await store.drain()
         await asyncio.wait_for(test(store, logs, stopped), 5)
         await store.close()
@@ -580,15 +530,15 @@ class FailingLog:
 async def test_after_a_failed_sync_the_shard_stops_and_the_outcome_is_unknown(store, logs, stopped):
     logs[1].fails = True
     with pytest.raises(TransactionError) as caught:
-        await write(store, {A: b"2"})
+        await put_rows(store, {A: b"2"})
     assert caught.value.sqlstate == "40003"
     assert stopped == [1]
     with pytest.raises(ConsensusError):
         await store.coordinator.read_latest(A)
     with pytest.raises(ConsensusError):
-        await write(store, {A: b"3"})
+        await put_rows(store, {A: b"3"})
     assert await store.coordinator.read_latest(B) == b"1", "the other shard goes on"
-    await write(store, {B: b"2"})
+    await put_rows(store, {B: b"2"})
     logs[1].fails = False
     assert stopped == [1], "nothing is retried"
 
@@ -599,7 +549,7 @@ async def test_a_failed_sync_stops_a_leader_that_cannot_even_resign(store, logs,
     logs[1].fails = True
     unreadable = patch.object(type(store.host.meta.group), "resign", side_effect=DamageError("the log cannot be read"))
     with unreadable, pytest.raises(TransactionError) as caught:
-        await write(store, {A: b"2"})
+        await put_rows(store, {A: b"2"})
     assert (caught.value.sqlstate, stopped) == ("40003", [1])
 
 
@@ -607,10 +557,10 @@ async def test_a_failed_sync_stops_a_leader_that_cannot_even_resign(store, logs,
 async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, stopped):
     logs[2].fails = True
     with pytest.raises(TransactionError, match="shard 2 has stopped") as caught:
-        await write(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
+        await put_rows(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
     assert caught.value.sqlstate == "40001"
     assert await store.coordinator.read_latest(A) == b"1"
-    await write(store, {A: b"3"})
+    await put_rows(store, {A: b"3"})
     assert stopped == [2]
 
 
@@ -618,7 +568,7 @@ async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, s
 async def test_an_unknown_decision_refuses_the_readers_that_need_it(store, logs, stopped):
     logs[1].fails = True
     with pytest.raises(TransactionError) as caught:
-        await write(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
+        await put_rows(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
     assert caught.value.sqlstate == "40003"
     with pytest.raises(ConsensusError):
         await store.coordinator.read_latest(B)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
@@ -32,10 +32,10 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.shards.shardmap import ShardRow, load_rows
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inline import Inline
 from tests.reshaping import map_of, settled
-from tests.stores import LoneStore, open_store, start_store
+from tests.stores import LoneStore, get_rows, put_rows, running_store, start_store
 
 RC, _, SER = Isolation
 LOW, CUT, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
@@ -45,30 +45,10 @@ MEMBERS = ConfState(voters=(1, 2, 3))
 PARENT = ShardDescriptor(ShardId(1), Span(b"", b"s"))
 
 
-def _on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
-    async def run() -> None:
-        store = await open_store(None, Config(), SystemClock(), Inline())
-        try:
-            await asyncio.wait_for(test(store), 10)
-        finally:
-            await store.close()
-
-    asyncio.run(run())
-
-
-async def _put(store: LoneStore, *pairs: tuple[bytes, bytes]) -> None:
-    transaction = store.coordinator.begin(RC)
-    await transaction.lock([key for key, _ in pairs], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    for key, value in pairs:
-        transaction.put(key, value)
-    await transaction.commit()
-
-
-async def _get(store: LoneStore, *keys: bytes) -> list[bytes | None]:
-    transaction = store.coordinator.begin(RC, read_only=True)
-    found = await transaction.get_many(keys)
-    await transaction.rollback()
-    return found
+@async_fixture
+async def store() -> AsyncIterator[LoneStore]:
+    async with running_store() as store, asyncio.timeout(10):
+        yield store
 
 
 async def _split(store: LoneStore, shard: int = 1, at: bytes = CUT) -> ShardId:
@@ -194,36 +174,34 @@ def test_a_parent_that_has_not_noted_the_split_does_not_make_a_directory_incompl
 # ---- a store that goes on ----------------------------------------------------------------------------
 
 
-@given_by(_on_store)
 async def test_rows_are_there_before_and_after_and_the_child_serves_at_once(store: LoneStore) -> None:
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
+    await put_rows(store, {LOW: b"1", HIGH: b"2"})
     past = store.coordinator.oracle.last
-    await _put(store, (LOW, b"3"), (HIGH, b"4"))
+    await put_rows(store, {LOW: b"3", HIGH: b"4"})
     await _split(store)
     assert [s.id for s in store.router.shards] == [1, CHILD, 0]
-    assert await _get(store, LOW, HIGH) == [b"3", b"4"]
+    assert await get_rows(store, LOW, HIGH) == [b"3", b"4"]
     parent, child, _ = (store.host.find(ShardId(n)) for n in (1, CHILD, 0))
     assert parent is not None
     assert child is not None
     assert mvcc.read(child.machine.engine, HIGH, past) == b"2"
     assert not list(parent.machine.engine.scan(b"v" + CUT, b"w"))
     assert child.led_term == FIRST
-    await _put(store, (LOW, b"5"), (HIGH, b"6"))
+    await put_rows(store, {LOW: b"5", HIGH: b"6"})
     await _split(store, CHILD, b"h\x00\x31")
-    assert await _get(store, LOW, HIGH) == [b"5", b"6"]
+    assert await get_rows(store, LOW, HIGH) == [b"5", b"6"]
     with pytest.raises(QueryError, match="not inside"):
         await _split(store, 1, HIGH)
     with pytest.raises(QueryError, match="never split"):
         await _split(store, 0, b"s1")
 
 
-@given_by(_on_store)
 async def test_a_transaction_keeps_its_locks_and_its_view_over_a_split(store: LoneStore) -> None:
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
+    await put_rows(store, {LOW: b"1", HIGH: b"2"})
     holder = store.coordinator.begin(SER)
     assert await holder.get(HIGH) == b"2"
     await holder.lock([HIGH], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    waiting = asyncio.create_task(_put(store, (HIGH, b"late")))
+    waiting = asyncio.create_task(put_rows(store, {HIGH: b"late"}))
     chunks = holder.scan(b"h", b"i")
     await _split(store)
     assert [pair async for chunk in chunks for pair in chunk] == [(LOW, b"1"), (HIGH, b"2")]
@@ -231,23 +209,21 @@ async def test_a_transaction_keeps_its_locks_and_its_view_over_a_split(store: Lo
     holder.put(HIGH, b"3")
     await holder.commit()
     await waiting
-    assert await _get(store, HIGH) == [b"late"]
+    assert await get_rows(store, HIGH) == [b"late"]
     assert store.metrics()["locks_held"] == 0
 
 
-@given_by(_on_store)
 async def test_commits_under_way_outlive_a_split(store: LoneStore) -> None:
     splitting, count = asyncio.create_task(_split(store)), 0
     while not splitting.done():
         count += 1
-        await _put(store, (LOW, b"%d" % count), (HIGH, b"%d" % count))
-        assert await _get(store, LOW, HIGH) == [b"%d" % count] * 2
+        await put_rows(store, {LOW: b"%d" % count, HIGH: b"%d" % count})
+        assert await get_rows(store, LOW, HIGH) == [b"%d" % count] * 2
     assert await splitting == CHILD
 
 
 @pytest.mark.parametrize("cut", [False, True])
-@given_by(_on_store)
-async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(store: LoneStore, *, cut: bool) -> None:
+async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(store: LoneStore, cut: bool) -> None:
     former, attempt = await map_of(store), await store.oracle.next()
     await former.ask(PARENT.id, ORDER, (PARENT.id, BeginMerge(attempt)))
     await former.write([ShardRow(CHILD, Span(CUT, b"s"), 2, PARENT.id)])
@@ -261,7 +237,6 @@ async def test_the_next_controller_settles_a_split_and_a_late_cut_is_refused(sto
     assert (CHILD in spans) == cut
 
 
-@given_by(_on_store)
 async def test_what_was_meant_for_the_shard_before_it_was_split_is_refused(store: LoneStore) -> None:
     await _split(store)
     parent = store.host.find(ShardId(1))
@@ -281,15 +256,12 @@ async def test_a_child_starts_although_its_parent_found_no_room_at_first(tmp_pat
         monkeypatch.undo()
         raise no_space()
 
-    directory = DataDirectory.open(tmp_path, node_id=1, cluster_name="shardforge")
-    store = await open_store(directory, Config(), SystemClock(), Inline())
-    await _put(store, (LOW, b"1"), (HIGH, b"2"))
-    monkeypatch.setattr(Replica, "_apply", refuse_once)
-    await asyncio.wait_for(_split(store), 20)
-    assert Replica._apply is not refuse_once
-    assert await _get(store, LOW, HIGH) == [b"1", b"2"]
-    await store.close()
-    directory.close()
+    async with running_store(tmp_path) as store:
+        await put_rows(store, {LOW: b"1", HIGH: b"2"})
+        monkeypatch.setattr(Replica, "_apply", refuse_once)
+        await asyncio.wait_for(_split(store), 20)
+        assert Replica._apply is not refuse_once
+        assert await get_rows(store, LOW, HIGH) == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("flushed", [False, True])
@@ -310,9 +282,9 @@ def test_a_replay_comes_to_the_same_state(flushed: bool) -> None:
 
     async def first() -> None:
         store = await start()
-        await _put(store, (LOW, b"1"), (HIGH, b"2"))
+        await put_rows(store, {LOW: b"1", HIGH: b"2"})
         await _split(store)
-        await _put(store, (LOW, b"3"), (HIGH, b"4"))
+        await put_rows(store, {LOW: b"3", HIGH: b"4"})
         parent = store.host.find(ShardId(1))
         assert parent is not None
         if flushed:
@@ -322,7 +294,7 @@ def test_a_replay_comes_to_the_same_state(flushed: bool) -> None:
 
     async def second() -> None:
         store = await start()
-        assert await _get(store, LOW, HIGH) == [b"3", b"4"]
+        assert await get_rows(store, LOW, HIGH) == [b"3", b"4"]
         assert [s.descriptor.span for s in store.router.shards[:2]] == [
             Span(b"", CUT),
             Span(CUT, b"s"),

@@ -10,13 +10,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from shardforge.adapters.clock import SystemClock
-from shardforge.config import Config
 from shardforge.errors import TransactionError
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from tests.asynchronous import given_by
-from tests.inline import Inline
-from tests.stores import LoneStore, open_store
+from tests.stores import LoneStore, running_store
 
 RC, RR, SER = Isolation
 A, B, B2 = b"h\x00\x00a", b"h\x00\x3fb", b"h\x00\x3fbb"
@@ -26,12 +23,9 @@ def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
     """Run `test` on a fresh store in which a and b are 1."""
 
     async def run() -> None:
-        store = await open_store(None, Config(), SystemClock(), Inline())
-        try:
+        async with running_store() as store:
             await write(store, {A: b"1", B: b"1"})
             await asyncio.wait_for(test(store), 5)
-        finally:
-            await store.close()
 
     asyncio.run(run())
 

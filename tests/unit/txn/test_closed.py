@@ -5,20 +5,17 @@ from __future__ import annotations
 from shardforge.ids import ShardId, Timestamp, TxnId
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.txn.stale.closed import Closed, ClosedTimestamps, closed_now
-from tests.asynchronous import given_by
-from tests.unit.txn.test_transactions import A, on_store
+from tests.unit.txn.test_transactions import A
 
 SHARD = ShardId(1)
 
 
-@given_by(on_store)
 async def test_everything_given_is_closed_when_nothing_is_under_way(store):
     last = await store.oracle.next()
     applied = {replica.id: replica.machine.applied for replica in store.host.replicas}
     assert await closed_now(store.services) == Closed(last, applied, last)
 
 
-@given_by(on_store)
 async def test_a_commit_under_way_is_not_closed(store):
     commit = PendingCommit(TxnId(1), Timestamp(30), [A])
     commit.end()  # or the leader would take it for an orphan

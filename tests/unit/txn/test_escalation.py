@@ -12,7 +12,7 @@ from shardforge.shard.locks import key_spans
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.sql.bulk import choice
 from shardforge.sql.copy import bulk
-from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.inprocess import MEMORY, failure, run, run_each, running_node, session_of
 from tests.slow import slow_after
 from tests.unit.sql.bulk.test_copy import copied
 from tests.unit.txn.test_streamed import at_rest, leaders, store_of
@@ -43,8 +43,7 @@ async def test_no_table_grows_with_the_rows():
         await run(session, TABLE)
         fill = "INSERT INTO t SELECT g, 0, g * 7919 % 10007 FROM generate_series(1, 4000) g"
         for change in (fill, "UPDATE t SET b = 1", "DELETE FROM t"):
-            for statement in ("BEGIN", change, "DELETE FROM t WHERE a < 0"):
-                await run(session, statement)
+            await run_each(session, "BEGIN", change, "DELETE FROM t WHERE a < 0")
             transaction = session.transaction()
             streamed = [holder.streamed for leader in leaders(node) for holder in leader.streams.values()]
             tables = [transaction.locks, transaction.streamed.keys, *streamed, *(one.locks for one in leaders(node))]
@@ -76,8 +75,7 @@ async def test_keys_that_a_serializable_transaction_has_read_are_still_checked()
     async with node_with(transaction_stream_size=1, transaction_row_locks=2) as node:
         session = session_of(node)
         begin, fill = "BEGIN ISOLATION LEVEL SERIALIZABLE", "INSERT INTO t SELECT generate_series(100, 120)"
-        for statement in (TABLE, begin, "SELECT b FROM t WHERE a IN (1, 2, 3)", fill, "INSERT INTO t VALUES (99)"):
-            await run(session, statement)
+        await run_each(session, TABLE, begin, "SELECT b FROM t WHERE a IN (1, 2, 3)", fill, "INSERT INTO t VALUES (99)")
         assert not session.transaction().reads.keys
         await run(session_of(node), "INSERT INTO t VALUES (2)")
         assert (await failure(session, "COMMIT")).sqlstate == "40001"

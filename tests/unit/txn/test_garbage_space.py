@@ -9,22 +9,21 @@ from shardforge.storage import mvcc
 from shardforge.storage.space import Pressure, Space
 from shardforge.storage.sst.writer import plain_pairs
 from shardforge.txn.bulk.ingest import ingest
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, session_of
 
 KEYS = [b"r\x00file%03da" % number for number in range(100)]
 
 
-async def test_old_versions_give_way_to_a_full_disk():
-    async with running_node() as node:
-        session, garbage = session_of(node), node.services.leaders.garbage
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, n int)")
-        await node.store.membership.renew()
-        newest = node.store.oracle.last
-        retention_us = node.config.storage.gc_retention_sec * 1_000_000
-        assert newest - garbage.horizon() >= retention_us
-        assert garbage.horizon(retained=not node.host.lacks_space()) == garbage.horizon()
-        node.host.set_space(Space(Pressure.LOW, 10, 1000))
-        assert newest - garbage.horizon(retained=not node.host.lacks_space()) < retention_us / 10
+async def test_old_versions_give_way_to_a_full_disk(node):
+    session, garbage = session_of(node), node.services.leaders.garbage
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, n int)")
+    await node.store.membership.renew()
+    newest = node.store.oracle.last
+    retention_us = node.config.storage.gc_retention_sec * 1_000_000
+    assert newest - garbage.horizon() >= retention_us
+    assert garbage.horizon(retained=not node.host.lacks_space()) == garbage.horizon()
+    node.host.set_space(Space(Pressure.LOW, 10, 1000))
+    assert newest - garbage.horizon(retained=not node.host.lacks_space()) < retention_us / 10
 
 
 @pytest.mark.interpreted
@@ -38,7 +37,7 @@ async def test_old_versions_give_way_to_a_full_disk():
     ],
     ids=["all keys", "the middle", "the last key", "other keys between"],
 )
-async def test_a_load_makes_its_span_dirty_only_when_it_brings_keys_again(tmp_path, earlier, dirty):
+async def test_a_load_makes_its_span_dirty_only_when_it_brings_keys_again(node, tmp_path, earlier, dirty):
     async def load(keys):
         async def write(timestamp, _boundaries):
             versions = [mvcc.version_key(key, timestamp) for key in keys]
@@ -48,19 +47,17 @@ async def test_a_load_makes_its_span_dirty_only_when_it_brings_keys_again(tmp_pa
         await ingest(node.store.coordinator, leader.blocking, [(keys[0], keys[-1])], write)
         return leader.machine.dirt.prefixes(), bool(leader.unqueued_until)
 
-    async with running_node() as node:
-        leader, garbage = node.services.leaders.led[1], node.services.leaders.garbage
-        assert await load(earlier) == ([], False)
-        assert await load(KEYS) == (dirty, bool(dirty))
-        garbage.horizon = lambda **_: node.store.oracle.last
-        await garbage.sweep(leader)
-        assert len(list(leader.engine.keys(*mvcc.versions_of(b"r", b"s")))) == len({*KEYS, *earlier})
+    leader, garbage = node.services.leaders.led[1], node.services.leaders.garbage
+    assert await load(earlier) == ([], False)
+    assert await load(KEYS) == (dirty, bool(dirty))
+    garbage.horizon = lambda **_: node.store.oracle.last
+    await garbage.sweep(leader)
+    assert len(list(leader.engine.keys(*mvcc.versions_of(b"r", b"s")))) == len({*KEYS, *earlier})
 
 
-async def test_the_collector_knows_the_replaced_pages_of_a_large_object():
-    async with running_node() as node:
-        session, leaders = session_of(node), node.services.leaders.led.values()
-        await run(session, "SELECT lo_from_bytea(4711, repeat('a', 8192)::bytea)")
-        before = {entry.key for leader in leaders for entry in leader.garbage}
-        await run(session, "SELECT lo_put(4711, 0, repeat('b', 8192)::bytea)")
-        assert len({entry.key for leader in leaders for entry in leader.garbage} - before) >= 8192 // PAGE
+async def test_the_collector_knows_the_replaced_pages_of_a_large_object(node):
+    session, leaders = session_of(node), node.services.leaders.led.values()
+    await run(session, "SELECT lo_from_bytea(4711, repeat('a', 8192)::bytea)")
+    before = {entry.key for leader in leaders for entry in leader.garbage}
+    await run(session, "SELECT lo_put(4711, 0, repeat('b', 8192)::bytea)")
+    assert len({entry.key for leader in leaders for entry in leader.garbage} - before) >= 8192 // PAGE

@@ -19,6 +19,7 @@ from shardforge.storage.engine import Engine
 from shardforge.txn.feeds import history
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.store import Store
+from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import until
 
@@ -86,67 +87,63 @@ async def collected(store: Store) -> None:
 
 
 @pytest.mark.parametrize("every_change", [False, True])
-def test_changes_bring_an_older_state_up_to_date(every_change: bool) -> None:
-    async def scenario(node: Node, store: Store) -> None:
-        chance = random.Random(7)
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int, UNIQUE (v, id))")
-        await run(session, f"INSERT INTO t SELECT i, i FROM generate_series(1, {ROWS}) i")
-        state: State = {}
-        before = await store.protected_timestamps.begin("now", 60)
-        assert await read(store, state, Wanted(Timestamp(0), before, before)) == len(state)
-        assert state == stored(store, before)
-        for _ in range(4):
-            if not every_change:
-                await store.protected_timestamps.keep("last", before, 60, versions=False)
-                await store.protected_timestamps.release("now")
-            for _ in range(60):
-                row = chance.randrange(ROWS)
-                match chance.randrange(3):
-                    case 0:
-                        await run(session, f"DELETE FROM t WHERE id = {row}")
-                    case 1:
-                        await run(session, f"INSERT INTO t VALUES ({row}, 0) ON CONFLICT DO NOTHING")
-                    case _:
-                        await run(session, f"UPDATE t SET v = v + 1 WHERE id = {row}")
-            await collected(store)
-            now = await store.protected_timestamps.begin("next", 60)
-            await run(session, "UPDATE t SET v = v - 1 WHERE id % 10 = 1")
-            await collected(store)
-            changes = await read(store, state, Wanted(before, before if every_change else now, now))
-            assert 0 < changes < 500
-            assert state == stored(store, now)
-            await store.protected_timestamps.keep("now", now, 60, versions=True)
-            await store.protected_timestamps.release("next")
-            before = now
-
-    play(scenario)
-
-
-def test_a_state_comes_with_every_change_since() -> None:
-    async def scenario(node: Node, store: Store) -> None:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-        await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 100) i")
-        await run(session, "UPDATE t SET v = 1")
-        since = await store.protected_timestamps.begin("all", 60)
-        moments = []
-        for number in range(2, 6):
-            await run(session, f"UPDATE t SET v = {number} WHERE id % {number} = 0")
-            await run(session, f"DELETE FROM t WHERE id % 10 = {number}")
-            moments.append(await store.coordinator.oracle.next())
+@given_by(play)
+async def test_changes_bring_an_older_state_up_to_date(node: Node, store: Store, *, every_change: bool) -> None:
+    chance = random.Random(7)
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int, UNIQUE (v, id))")
+    await run(session, f"INSERT INTO t SELECT i, i FROM generate_series(1, {ROWS}) i")
+    state: State = {}
+    before = await store.protected_timestamps.begin("now", 60)
+    assert await read(store, state, Wanted(Timestamp(0), before, before)) == len(state)
+    assert state == stored(store, before)
+    for _ in range(4):
+        if not every_change:
+            await store.protected_timestamps.keep("last", before, 60, versions=False)
+            await store.protected_timestamps.release("now")
+        for _ in range(60):
+            row = chance.randrange(ROWS)
+            match chance.randrange(3):
+                case 0:
+                    await run(session, f"DELETE FROM t WHERE id = {row}")
+                case 1:
+                    await run(session, f"INSERT INTO t VALUES ({row}, 0) ON CONFLICT DO NOTHING")
+                case _:
+                    await run(session, f"UPDATE t SET v = v + 1 WHERE id = {row}")
         await collected(store)
-        pairs, cursor = [], b"k"
-        while cursor:
-            page = await store.history.page(Wanted(Timestamp(0), since, moments[-1]), cursor, 500)
-            pairs += page.pairs
-            cursor = page.cursor
-        assert pairs == sorted(pairs)
-        for moment in (since, *moments):
-            newest = mvcc.newest_pairs(pairs, 0, moment)
-            assert {mvcc.key_of(key): value for key, value in newest} == stored(store, moment)
+        now = await store.protected_timestamps.begin("next", 60)
+        await run(session, "UPDATE t SET v = v - 1 WHERE id % 10 = 1")
+        await collected(store)
+        changes = await read(store, state, Wanted(before, before if every_change else now, now))
+        assert 0 < changes < 500
+        assert state == stored(store, now)
+        await store.protected_timestamps.keep("now", now, 60, versions=True)
+        await store.protected_timestamps.release("next")
+        before = now
 
-    play(scenario)
+
+@given_by(play)
+async def test_a_state_comes_with_every_change_since(node: Node, store: Store) -> None:
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 100) i")
+    await run(session, "UPDATE t SET v = 1")
+    since = await store.protected_timestamps.begin("all", 60)
+    moments = []
+    for number in range(2, 6):
+        await run(session, f"UPDATE t SET v = {number} WHERE id % {number} = 0")
+        await run(session, f"DELETE FROM t WHERE id % 10 = {number}")
+        moments.append(await store.coordinator.oracle.next())
+    await collected(store)
+    pairs, cursor = [], b"k"
+    while cursor:
+        page = await store.history.page(Wanted(Timestamp(0), since, moments[-1]), cursor, 500)
+        pairs += page.pairs
+        cursor = page.cursor
+    assert pairs == sorted(pairs)
+    for moment in (since, *moments):
+        newest = mvcc.newest_pairs(pairs, 0, moment)
+        assert {mvcc.key_of(key): value for key, value in newest} == stored(store, moment)
 
 
 def test_a_page_comes_in_time_where_the_notes_leave_out_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -202,39 +199,35 @@ def test_remembered_deletions_come_in_pages(monkeypatch: pytest.MonkeyPatch) -> 
     play(scenario)
 
 
-def test_what_is_not_kept_is_refused() -> None:
-    async def scenario(node: Node, store: Store) -> None:
-        now = await store.protected_timestamps.begin("a", 60)
-        await store.protected_timestamps.release("a")
-        with pytest.raises(QueryError, match="not kept"):
-            await store.history.page(Wanted(Timestamp(0), now, now), b"", 1000)
-        with pytest.raises(QueryError, match="not kept"):
-            await store.protected_timestamps.keep("a", now, 60, versions=True)
-
-    play(scenario)
+@given_by(play)
+async def test_what_is_not_kept_is_refused(node: Node, store: Store) -> None:
+    now = await store.protected_timestamps.begin("a", 60)
+    await store.protected_timestamps.release("a")
+    with pytest.raises(QueryError, match="not kept"):
+        await store.history.page(Wanted(Timestamp(0), now, now), b"", 1000)
+    with pytest.raises(QueryError, match="not kept"):
+        await store.protected_timestamps.keep("a", now, 60, versions=True)
 
 
-def test_remembered_deletions_go_when_no_backup_asks_for_them() -> None:
-    async def scenario(node: Node, store: Store) -> None:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
-        await run(session, f"INSERT INTO t SELECT generate_series(1, {ROWS})")
-        now = await store.protected_timestamps.begin("a", 60)
-        await store.protected_timestamps.keep("a", now, 60, versions=False)
-        await run(session, "DELETE FROM t")
-        await collected(store)
+@given_by(play)
+async def test_remembered_deletions_go_when_no_backup_asks_for_them(node: Node, store: Store) -> None:
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
+    await run(session, f"INSERT INTO t SELECT generate_series(1, {ROWS})")
+    now = await store.protected_timestamps.begin("a", 60)
+    await store.protected_timestamps.keep("a", now, 60, versions=False)
+    await run(session, "DELETE FROM t")
+    await collected(store)
 
-        def remembered() -> int:
-            engines = [leader.machine.engine for leader in store.services.leaders.led.values()]
-            return sum(len(list(engine.scan(*mvcc.deletions_span(b"", b"\xff")))) for engine in engines)
+    def remembered() -> int:
+        engines = [leader.machine.engine for leader in store.services.leaders.led.values()]
+        return sum(len(list(engine.scan(*mvcc.deletions_span(b"", b"\xff")))) for engine in engines)
 
-        assert remembered() == ROWS
-        assert not [key for key in stored(store, INFINITY) if key[:1] == b"h"]
-        await store.protected_timestamps.release("a")
-        await learned(store)
-        for leader in store.services.leaders.led.values():
-            await store.services.leaders.garbage.forget_deletions(leader)
-            await leader.ordered(Collect(()))
-        assert remembered() == 0
-
-    play(scenario)
+    assert remembered() == ROWS
+    assert not [key for key in stored(store, INFINITY) if key[:1] == b"h"]
+    await store.protected_timestamps.release("a")
+    await learned(store)
+    for leader in store.services.leaders.led.values():
+        await store.services.leaders.garbage.forget_deletions(leader)
+        await leader.ordered(Collect(()))
+    assert remembered() == 0

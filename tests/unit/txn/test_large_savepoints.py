@@ -10,7 +10,7 @@ from shardforge.errors import DatabaseError
 from shardforge.storage.spill import SpillSpace
 from shardforge.storage.spill_table import SpillTable
 from shardforge.txn.bulk import streaming
-from tests.inprocess import run, session_of
+from tests.inprocess import run, run_each, session_of
 from tests.slow import slow_after
 from tests.unit.txn.test_escalation import TABLE, node_with
 from tests.unit.txn.test_streamed import at_rest, store_of
@@ -35,15 +35,13 @@ FILL = f"INSERT INTO t SELECT g, 0, g FROM generate_series(1, {ROWS}) g"
 async def test_no_table_grows_with_the_rows(work):
     async with node_with(transaction_stream_size=100_000, transaction_row_locks=300) as node:
         session, space = session_of(node), store_of(node).coordinator.memory.spill
-        for statement in (TABLE, ADD, "BEGIN", "INSERT INTO t VALUES (0, 0, 0)", "SAVEPOINT s", *work):
-            await run(session, statement)
+        await run_each(session, TABLE, ADD, "BEGIN", "INSERT INTO t VALUES (0, 0, 0)", "SAVEPOINT s", *work)
         transaction = session.transaction()
         writes, savepoints = transaction.writes, transaction.savepoints
         tables = [transaction.locks, savepoints.lock_log, savepoints.locked_earlier, writes.values, writes.undo.recent]
         assert max(map(len, tables + [hidden.recent for hidden in writes.all_hidden()])) < 600
         assert space.used
-        for statement in ("ROLLBACK TO s", "COMMIT"):
-            await run(session, statement)
+        await run_each(session, "ROLLBACK TO s", "COMMIT")
         await at_rest(node)
         assert await run(session, "TABLE t") == [(0, 0, 0)]
         assert not space.used

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
-from shardforge.adapters.clock import SystemClock
-from shardforge.config import Config
 from shardforge.errors import QueryError
 from shardforge.ids import COUNTER_BITS, is_later
 from shardforge.shard.calls.lone_changes import DECLINED, ChangeAnswer, ChangeMade
@@ -21,24 +19,18 @@ from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.lone_change import LoneChange
-from tests.asynchronous import given_by
-from tests.inline import Inline
-from tests.stores import LoneStore, open_store
+from tests.asynchronous import async_fixture
+from tests.stores import LoneStore, running_store
 
 A, B = b"h\x00\x00a", b"h\x00\x00b"
 
 
-def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
-    async def run() -> None:
-        store = await open_store(None, Config(), SystemClock(), Inline())
+@async_fixture
+async def store() -> AsyncIterator[LoneStore]:
+    async with running_store() as store:
         store.services.leaders.sql.compute = lambda change, draft: change(draft)
-        try:
-            await test(store)
-            assert (store.metrics()["locks_held"], store.metrics()["commit_marks"]) == (0, 0)
-        finally:
-            await store.close()
-
-    asyncio.run(run())
+        yield store
+        assert (store.metrics()["locks_held"], store.metrics()["commit_marks"]) == (0, 0)
 
 
 def append(draft: Draft) -> bytes:
@@ -59,7 +51,6 @@ def send(
     return answer
 
 
-@given_by(on_store)
 async def test_changes_of_one_row_share_an_entry_and_keep_their_versions(store: LoneStore) -> None:
     leader = store.router.shard_of(A).leader
     before, noted = leader.machine.applied, []
@@ -72,7 +63,6 @@ async def test_changes_of_one_row_share_an_entry_and_keep_their_versions(store: 
     assert noted == [([A], first), ([A], second), ([A], third)]
 
 
-@given_by(on_store)
 async def test_a_change_waits_for_the_batch_that_has_its_row(store: LoneStore) -> None:
     def large(draft: Draft) -> bytes:
         return append(draft).ljust(CHANGE_BYTES_MAX - 1000)
@@ -84,14 +74,12 @@ async def test_a_change_waits_for_the_batch_that_has_its_row(store: LoneStore) -
     assert replica.machine.applied == before + 3
 
 
-@given_by(on_store)
 async def test_nothing_is_told_of_a_value_that_is_not_committed(store: LoneStore) -> None:
     _, seen = await asyncio.gather(send(store, A), send(store, A, look))
     assert seen == DECLINED
     assert await send(store, A, look) == ChangeMade(0, b"x")
 
 
-@given_by(on_store)
 async def test_only_a_conflicting_lock_declines(store: LoneStore) -> None:
     holder = store.coordinator.begin(Isolation.READ_COMMITTED)
     await holder.lock([A], LockStrength.SHARE, WaitPolicy.BLOCK)
@@ -101,7 +89,6 @@ async def test_only_a_conflicting_lock_declines(store: LoneStore) -> None:
     await holder.rollback()
 
 
-@given_by(on_store)
 async def test_a_change_waits_for_its_row_only_if_its_sender_can_withdraw_it(store: LoneStore) -> None:
     """The calls of release 0.4.0 lack the beginning of their transaction."""
     await send(store, A)
@@ -114,7 +101,6 @@ async def test_a_change_waits_for_its_row_only_if_its_sender_can_withdraw_it(sto
     assert (await waiting).result == b"xx"
 
 
-@given_by(on_store)
 async def test_a_change_gives_its_row_back_while_it_waits_for_a_stronger_lock(store: LoneStore) -> None:
     def changes_a_unique_column(draft: Draft) -> bytes:
         value = append(draft)
@@ -133,7 +119,6 @@ async def test_a_change_gives_its_row_back_while_it_waits_for_a_stronger_lock(st
     assert (await sent[0]).result == b"xxx"
 
 
-@given_by(on_store)
 async def test_a_declined_change_leaves_nothing_and_spares_its_batch(store: LoneStore) -> None:
     def fails(draft: Draft) -> bytes:
         raise QueryError(f"{append(draft)} is too long", "22001")
@@ -150,7 +135,6 @@ async def test_a_declined_change_leaves_nothing_and_spares_its_batch(store: Lone
     assert await store.coordinator.read_latest(A) == b"x"
 
 
-@given_by(on_store)
 async def test_confirmed_receipts_go_without_entries_of_their_own(store: LoneStore) -> None:
     leader = store.router.shard_of(A).leader
     before = leader.machine.applied
@@ -161,7 +145,6 @@ async def test_confirmed_receipts_go_without_entries_of_their_own(store: LoneSto
 
 
 @pytest.mark.interpreted
-@given_by(on_store)
 async def test_a_batch_without_room_is_declined_and_the_tenure_goes_on(store: LoneStore) -> None:
     leader = store.router.shard_of(A).leader
     with patch.object(leader, "propose", lambda _, done: done(Outcome.NO_ROOM)):
@@ -171,7 +154,6 @@ async def test_a_batch_without_room_is_declined_and_the_tenure_goes_on(store: Lo
 
 
 @pytest.mark.interpreted
-@given_by(on_store)
 async def test_a_receipt_that_cannot_be_read_does_not_count_as_absent(store: LoneStore) -> None:
     with patch.object(mvcc, "receipts", side_effect=DamageError("a block is damaged")):
         sent = send(store, A)
@@ -181,16 +163,13 @@ async def test_a_receipt_that_cannot_be_read_does_not_count_as_absent(store: Lon
 
 
 @pytest.mark.parametrize("iterations", range(6))
-def test_the_end_of_a_tenure_leaves_no_doubt(iterations: int) -> None:
-    async def test(store: LoneStore) -> None:
-        sent = send(store, A)
-        for _ in range(iterations):
-            await asyncio.sleep(0)
-        store.services.leaders.renew(store.router.shard_of(A).leader)
-        answer = await sent
-        assert await store.coordinator.read_latest(A) == (None if answer == DECLINED else answer.result)
-
-    on_store(test)
+async def test_the_end_of_a_tenure_leaves_no_doubt(store: LoneStore, iterations: int) -> None:
+    sent = send(store, A)
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    store.services.leaders.renew(store.router.shard_of(A).leader)
+    answer = await sent
+    assert await store.coordinator.read_latest(A) == (None if answer == DECLINED else answer.result)
 
 
 def test_ids_keep_their_order_where_the_counter_wraps() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
@@ -13,9 +13,10 @@ from shardforge.node import Node
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
+from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
-from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import MEMORY, failure, run, run_each, running_node, session_of
 from tests.three_nodes import until
 
 ROWS = 5000
@@ -33,13 +34,12 @@ def locks_max(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setitem(globals(), "SMALL", replace(SMALL, sql=replace(SMALL.sql, transaction_row_locks=request.param)))
 
 
-def on_node(test: Callable[[Node], Awaitable[None]]) -> None:
-    async def work() -> None:
-        async with running_node(SMALL) as node:
-            await run(session_of(node), "CREATE TABLE t (a int PRIMARY KEY, b text, c int UNIQUE)")
-            await asyncio.wait_for(test(node), 60)
-
-    asyncio.run(work())
+@async_fixture
+async def node() -> AsyncIterator[Node]:
+    async with running_node(SMALL) as node:
+        await run(session_of(node), "CREATE TABLE t (a int PRIMARY KEY, b text, c int UNIQUE)")
+        async with asyncio.timeout(60):
+            yield node
 
 
 def store_of(node: Node):
@@ -76,9 +76,7 @@ async def at_rest(node: Node) -> None:
 FILL = f"INSERT INTO t SELECT g, 'x' || g, -g FROM generate_series(1, {ROWS}) g"
 
 
-@given_by(on_node)
-async def test_nobody_sees_it_before_the_commit(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
+async def test_nobody_sees_it_before_the_commit(node: Node, one: Session, other: Session) -> None:
     await run(one, "BEGIN")
     await run(one, FILL)
     assert intents(node) >= ROWS
@@ -96,8 +94,7 @@ async def test_nobody_sees_it_before_the_commit(node: Node) -> None:
     assert await run(other, "SELECT count(*) FROM t WHERE c < 0") == [(ROWS,)]
 
 
-@given_by(on_node)
-async def test_others_write_while_it_is_resolved(node: Node, *, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_others_write_while_it_is_resolved(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resolution, "KEYS_A_STEP", 20)
     one, other = session_of(node), session_of(node)
     await run(one, "CREATE TABLE more (a int PRIMARY KEY, b int)")
@@ -116,9 +113,7 @@ async def test_others_write_while_it_is_resolved(node: Node, *, monkeypatch: pyt
     assert await run(other, "SELECT count(*), max(b) FROM t WHERE a < 9") == [(8, "y!")]
 
 
-@given_by(on_node)
-async def test_a_rollback_leaves_nothing(node: Node) -> None:
-    session = session_of(node)
+async def test_a_rollback_leaves_nothing(node: Node, session: Session) -> None:
     await run(session, "BEGIN")
     await run(session, FILL)
     await run(session, "ROLLBACK")
@@ -129,9 +124,7 @@ async def test_a_rollback_leaves_nothing(node: Node) -> None:
     assert await run(session, "SELECT count(*) FROM t") == [(ROWS,)]
 
 
-@given_by(on_node)
-async def test_what_it_wrote_is_changed_and_deleted_again(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
+async def test_what_it_wrote_is_changed_and_deleted_again(node: Node, one: Session, other: Session) -> None:
     await run(one, FILL)
     await at_rest(node)
     await run(one, "BEGIN")
@@ -154,9 +147,7 @@ async def test_what_it_wrote_is_changed_and_deleted_again(node: Node) -> None:
     assert await run(other, "SELECT a FROM t WHERE c = -7") == []
 
 
-@given_by(on_node)
-async def test_keys_that_it_has_written_are_taken(node: Node) -> None:
-    session = session_of(node)
+async def test_keys_that_it_has_written_are_taken(node: Node, session: Session) -> None:
     for again in ("VALUES (9, 'twice', 0)", "VALUES (0, 'twice', -9)"):
         await run(session, "BEGIN")
         await run(session, FILL)
@@ -174,9 +165,7 @@ async def test_keys_that_it_has_written_are_taken(node: Node) -> None:
     assert await run(session, "SELECT b, c FROM t WHERE a = 9") == [("new", -9)]
 
 
-@given_by(on_node)
-async def test_savepoints_come_back_to_it(node: Node) -> None:
-    session = session_of(node)
+async def test_savepoints_come_back_to_it(node: Node, session: Session) -> None:
     await run(session, "BEGIN")
     await run(session, FILL)
     await run(session, "SAVEPOINT s")
@@ -192,9 +181,7 @@ async def test_savepoints_come_back_to_it(node: Node) -> None:
     assert await run(session, "SELECT count(*), min(b) FROM t") == [(ROWS, "kept")]
 
 
-@given_by(on_node)
-async def test_others_wait_for_its_rows_as_for_any(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
+async def test_others_wait_for_its_rows_as_for_any(node: Node, one: Session, other: Session) -> None:
     await run(one, FILL)
     await run(one, "BEGIN")
     await run(one, "UPDATE t SET b = 'y'")
@@ -209,9 +196,7 @@ async def test_others_wait_for_its_rows_as_for_any(node: Node) -> None:
     await at_rest(node)
 
 
-@given_by(on_node)
-async def test_a_snapshot_taken_before_stays_what_it_was(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
+async def test_a_snapshot_taken_before_stays_what_it_was(node: Node, one: Session, other: Session) -> None:
     await run(one, FILL)
     await run(other, "BEGIN ISOLATION LEVEL REPEATABLE READ")
     assert await run(other, "SELECT count(*) FROM t") == [(ROWS,)]
@@ -227,9 +212,7 @@ async def test_a_snapshot_taken_before_stays_what_it_was(node: Node) -> None:
     await at_rest(node)
 
 
-@given_by(on_node)
-async def test_serializable_transactions_heed_it(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
+async def test_serializable_transactions_heed_it(node: Node, one: Session, other: Session) -> None:
     await run(one, FILL)
     for session in (one, other):
         await run(session, "BEGIN ISOLATION LEVEL SERIALIZABLE")
@@ -243,9 +226,7 @@ async def test_serializable_transactions_heed_it(node: Node) -> None:
     await at_rest(node)
 
 
-@given_by(on_node)
-async def test_its_shards_are_not_reshaped_while_it_lives(node: Node) -> None:
-    session = session_of(node)
+async def test_its_shards_are_not_reshaped_while_it_lives(node: Node, session: Session) -> None:
     await run(session, "BEGIN")
     await run(session, FILL)
     held = [one for one in leaders(node) if one.streams]
@@ -261,7 +242,6 @@ async def test_its_shards_are_not_reshaped_while_it_lives(node: Node) -> None:
             assert not one.occupied
 
 
-@given_by(on_node)
 async def test_a_split_by_hand_waits_for_it_and_keeps_nobody_waiting(node: Node) -> None:
     session, other, store = session_of(node), session_of(node), store_of(node)
     await run(session, "BEGIN")
@@ -276,7 +256,6 @@ async def test_a_split_by_hand_waits_for_it_and_keeps_nobody_waiting(node: Node)
     assert await run(other, "SELECT count(*) FROM t") == [(ROWS + 19,)]
 
 
-@given_by(on_node)
 async def test_while_loads_are_paused_only_large_transactions_wait(node: Node) -> None:
     store = store_of(node)
     paused = leaders(node)[0]
@@ -291,9 +270,7 @@ async def test_while_loads_are_paused_only_large_transactions_wait(node: Node) -
 
 
 @pytest.mark.parametrize(("end", "rows"), [("COMMIT", ROWS), ("ROLLBACK", 0)])
-@given_by(on_node)
-async def test_it_outlives_its_leaders_and_leaves_nothing(node: Node, *, end: str, rows: int) -> None:
-    session = session_of(node)
+async def test_it_outlives_its_leaders_and_leaves_nothing(node: Node, session: Session, end: str, rows: int) -> None:
     store = store_of(node)
     await run(session, "BEGIN")
     await run(session, FILL)
@@ -307,9 +284,7 @@ async def test_it_outlives_its_leaders_and_leaves_nothing(node: Node, *, end: st
     await until(lambda: not store.coordinator.active)  # the controller has short transactions of its own
 
 
-@given_by(on_node)
-async def test_memory_holds_a_place_for_each_key_only(node: Node) -> None:
-    session = session_of(node)
+async def test_memory_holds_a_place_for_each_key_only(node: Node, session: Session) -> None:
     memory = store_of(node).coordinator.memory
     await run(session, "BEGIN")
     await run(session, "INSERT INTO t SELECT g, repeat('x', 2000), g FROM generate_series(1, 2000) g")
@@ -328,24 +303,18 @@ FUNCTIONS = (
 
 
 @pytest.mark.parametrize("filled", [("BEGIN", FILL), (FILL, "BEGIN")], ids=["as intents", "committed"])
-@given_by(on_node)
 async def test_a_statement_does_not_see_the_intents_that_its_functions_make(
-    node: Node, *, filled: tuple[str, ...]
+    session: Session, filled: tuple[str, ...]
 ) -> None:
-    session = session_of(node)
-    for statement in (*FUNCTIONS, *filled):
-        await run(session, statement)
+    await run_each(session, *FUNCTIONS, *filled)
     [(before,)] = await run(session, "SELECT total()")
     seen = await run(session, f"SELECT changed(), total(), text_of(1), text_of(2), text_of({ROWS + 1})")
     assert seen == [("x1!", before, "x1", "x2", None)]
     assert await run(session, f"SELECT text_of(1), text_of(2), text_of({ROWS + 1})") == [("x1!", None, "new")]
 
 
-@given_by(on_node)
-async def test_stable_functions_do_not_see_the_intents_of_their_statement(node: Node) -> None:
-    session = session_of(node)
-    for statement in (*FUNCTIONS, FILL, "BEGIN"):
-        await run(session, statement)
+async def test_stable_functions_do_not_see_the_intents_of_their_statement(node: Node, session: Session) -> None:
+    await run_each(session, *FUNCTIONS, FILL, "BEGIN")
     for mark in ("?", "??"):
         await run(session, "UPDATE t SET b = text_of(1) || '?'")
         assert intents(node) >= ROWS

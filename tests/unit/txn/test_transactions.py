@@ -3,39 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import pytest
 
-from shardforge.adapters.clock import SystemClock
-from shardforge.config import Config
 from shardforge.errors import TransactionError
 from shardforge.txn.conditional_locks import lock_vacant
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from tests.asynchronous import given_by
-from tests.inline import Inline
-from tests.stores import LoneStore, open_store
+from tests.stores import LoneStore
 
 RC, RR, SER = Isolation
 UPDATE = LockStrength.UPDATE
 A, B, C = b"h\x00\x00a", b"h\x00\x3fb", b"h\x00\x3fc"
-
-
-def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
-    """Run `test` on a fresh store; afterwards nothing may be left behind."""
-
-    async def run() -> None:
-        store = await open_store(None, Config(), SystemClock(), Inline())
-        try:
-            await asyncio.wait_for(test(store), 5)
-            await store.drain()
-            figures = store.metrics()
-            for name in ("locks_held", "locks_waiting", "snapshots_active", "transactions_active"):
-                assert figures[name] == 0, name
-        finally:
-            await store.close()
-
-    asyncio.run(run())
 
 
 async def lock(transaction: Transaction, *keys: bytes, policy=WaitPolicy.BLOCK, strength=UPDATE):
@@ -47,7 +25,6 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-@given_by(on_store)
 async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A, B)
@@ -61,7 +38,6 @@ async def test_a_lock_waits_for_the_commit_and_returns_what_it_wrote(store: Lone
     await two.rollback()
 
 
-@given_by(on_store)
 async def test_a_leader_that_locks_no_new_key_leaves_no_lock_epoch(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
@@ -71,7 +47,6 @@ async def test_a_leader_that_locks_no_new_key_leaves_no_lock_epoch(store: LoneSt
     await two.rollback()
 
 
-@given_by(on_store)
 async def test_a_lock_outlives_the_tenure_that_granted_it(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
@@ -84,7 +59,6 @@ async def test_a_lock_outlives_the_tenure_that_granted_it(store: LoneStore):
     assert one.committed
 
 
-@given_by(on_store)
 async def test_nowait_and_skip_locked(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
@@ -97,7 +71,6 @@ async def test_nowait_and_skip_locked(store: LoneStore):
     await two.rollback()
 
 
-@given_by(on_store)
 async def test_lock_timeout(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
@@ -110,7 +83,6 @@ async def test_lock_timeout(store: LoneStore):
     await two.rollback()
 
 
-@given_by(on_store)
 async def test_a_cancelled_wait_leaves_nothing_behind(store: LoneStore):
     one, two, three = (store.coordinator.begin(RC) for _ in range(3))
     await lock(one, A)
@@ -125,7 +97,6 @@ async def test_a_cancelled_wait_leaves_nothing_behind(store: LoneStore):
     await three.rollback()
 
 
-@given_by(on_store)
 async def test_a_wait_cancelled_in_the_turn_of_its_grant_is_released(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
@@ -137,7 +108,6 @@ async def test_a_wait_cancelled_in_the_turn_of_its_grant_is_released(store: Lone
     await two.rollback()
 
 
-@given_by(on_store)
 async def test_a_deadlock_over_two_shards_has_one_victim_at_once(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
@@ -153,7 +123,6 @@ async def test_a_deadlock_over_two_shards_has_one_victim_at_once(store: LoneStor
     await one.rollback()
 
 
-@given_by(on_store)
 async def test_a_deadlock_may_end_another_than_the_one_that_closed_it(store: LoneStore):
     old, young = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(old, A)
@@ -170,7 +139,6 @@ async def test_a_deadlock_may_end_another_than_the_one_that_closed_it(store: Lon
     await old.rollback()
 
 
-@given_by(on_store)
 async def test_own_writes_show_in_reads_and_scans(store: LoneStore):
     setup = store.coordinator.begin(RC)
     await lock(setup, A, B)
@@ -191,7 +159,6 @@ async def test_own_writes_show_in_reads_and_scans(store: LoneStore):
     assert await store.coordinator.read_latest(A) == b"1"
 
 
-@given_by(on_store)
 async def test_savepoints_take_back_writes_and_locks(store: LoneStore):
     transaction, other = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(transaction, A)
@@ -215,7 +182,6 @@ async def test_savepoints_take_back_writes_and_locks(store: LoneStore):
     assert await store.coordinator.read_latest(B) is None
 
 
-@given_by(on_store)
 async def test_rollback_to_a_savepoint_gives_back_a_stronger_lock(store: LoneStore):
     transaction, other = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(transaction, A, strength=LockStrength.SHARE)
@@ -228,7 +194,6 @@ async def test_rollback_to_a_savepoint_gives_back_a_stronger_lock(store: LoneSto
     await other.rollback()
 
 
-@given_by(on_store)
 async def test_reads_and_locks_that_need_not_wait_do_not_suspend(store: LoneStore):
     await store.oracle.next()
     transaction = store.coordinator.begin(RC)
@@ -241,7 +206,6 @@ async def test_reads_and_locks_that_need_not_wait_do_not_suspend(store: LoneStor
     await transaction.rollback()
 
 
-@given_by(on_store)
 async def test_a_row_must_be_locked_to_be_written(store: LoneStore):
     transaction = store.coordinator.begin(RC)
     with pytest.raises(AssertionError):
@@ -254,7 +218,6 @@ async def test_a_row_must_be_locked_to_be_written(store: LoneStore):
     assert await store.coordinator.read_latest(B) == b"1"
 
 
-@given_by(on_store)
 async def test_a_read_only_transaction_cannot_write(store: LoneStore):
     transaction = store.coordinator.begin(RC, read_only=True)
     with pytest.raises(TransactionError) as caught:
@@ -263,31 +226,27 @@ async def test_a_read_only_transaction_cannot_write(store: LoneStore):
     await transaction.rollback()
 
 
-def test_a_large_commit_goes_in_pieces(monkeypatch):
+async def test_a_large_commit_goes_in_pieces(store: LoneStore, monkeypatch):
     monkeypatch.setattr("shardforge.shard.state.weights.COMMAND_BYTES_MAX", 2000)
 
-    async def test(store: LoneStore) -> None:
-        for spread in ([b"\x00"], [b"\x00", b"\x3f"]):
-            keys = [b"h\x00" + spread[n % len(spread)] + b"%03d" % n for n in range(200)]
-            transaction = store.coordinator.begin(RC)
-            await lock(transaction, *keys)
-            for key in keys:
-                transaction.put(key, key)
-            await transaction.commit()
-            reader = store.coordinator.begin(RC)
-            assert await reader.get_many(keys) == keys
-            await store.drain()
-            reader.begin_statement()
-            assert await reader.get_many(keys) == keys
-            await reader.rollback()
-            await store.drain()
-        figures = store.metrics()
-        assert figures["commit_marks"] == figures["intents"] == 0
-
-    on_store(test)
+    for spread in ([b"\x00"], [b"\x00", b"\x3f"]):
+        keys = [b"h\x00" + spread[n % len(spread)] + b"%03d" % n for n in range(200)]
+        transaction = store.coordinator.begin(RC)
+        await lock(transaction, *keys)
+        for key in keys:
+            transaction.put(key, key)
+        await transaction.commit()
+        reader = store.coordinator.begin(RC)
+        assert await reader.get_many(keys) == keys
+        await store.drain()
+        reader.begin_statement()
+        assert await reader.get_many(keys) == keys
+        await reader.rollback()
+        await store.drain()
+    figures = store.metrics()
+    assert figures["commit_marks"] == figures["intents"] == 0
 
 
-@given_by(on_store)
 async def test_hot_rows_are_collected(store: LoneStore):
     garbage = store.services.leaders.garbage
     garbage._retention_us = 0

@@ -11,10 +11,10 @@ import pytest
 
 from shardforge.config.memory import apportioned
 from shardforge.config.resources import memory_bytes
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import QueryError
 from shardforge.scheduler.budget import Budget
 from shardforge.txn.writes import FREE_BYTES, GRANT_BYTES, WRITE_BYTES, WriteBuffer, WriteMemory
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.inprocess import MEMORY, failure, run, running_node, session_of
 
 MIB = 1 << 20
 
@@ -151,9 +151,8 @@ async def test_a_statement_whose_writes_cannot_leave_memory_fails_and_others_go_
         await run(session, "BEGIN")
         await run(session, "SAVEPOINT s")
         memory.spill.lacks_space = lambda: True
-        with pytest.raises(DatabaseError) as caught:
-            await run(session, "INSERT INTO t SELECT g, 'x' FROM generate_series(5001, 90000) g")
-        assert caught.value.sqlstate == "53200"
+        caught = await failure(session, "INSERT INTO t SELECT g, 'x' FROM generate_series(5001, 90000) g")
+        assert caught.sqlstate == "53200"
         await run(session, "ROLLBACK")
         await given_back(memory)
         await run(session, "BEGIN")
