@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from shardforge.adapters.clock import SystemClock
-from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.bulk.choice import Chooser
@@ -22,8 +19,7 @@ from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.virtual import virtual_tables
 from shardforge.txn.coordinator import Isolation
-from tests.inline import Inline
-from tests.stores import open_store
+from tests.stores import running_store
 
 
 class Evaluation:
@@ -135,16 +131,9 @@ class Bench:
         raise AssertionError(f"no error from: {text}")
 
 
-def on_bench(test: Callable[[Bench], Awaitable[None]]) -> None:
-    """Run `test` with a fresh catalog in memory."""
-
-    async def run() -> None:
-        store = await open_store(None, Config(), SystemClock(), Inline())
-        try:
-            bench = Bench(await CatalogStore.open(store, virtual_tables()))
-            bench.base = store
-            await test(bench)
-        finally:
-            await store.close()
-
-    asyncio.run(run())
+async def fresh_bench() -> AsyncIterator[Bench]:
+    """A fresh catalog in memory."""
+    async with running_store() as store:
+        bench = Bench(await CatalogStore.open(store, virtual_tables()))
+        bench.base = store
+        yield bench

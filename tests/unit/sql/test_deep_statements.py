@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import DatabaseError
-from tests.inprocess import run, running_node, session_of
+from shardforge.sql.session.session import Session
+from tests.inprocess import failure, run
 
 SHAPES = {
     "parentheses": ("(", "1", ")"),
@@ -21,27 +22,21 @@ SHAPES = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-async def test_nesting_is_answered_or_refused(shape: str) -> None:
+async def test_nesting_is_answered_or_refused(session: Session, shape: str) -> None:
     before, inside, after = SHAPES[shape]
 
-    async with running_node() as node:
-        session = session_of(node)
-        for depth in (40, 3_000):
-            try:
-                rows = await run(session, f"SELECT {before * depth}{inside}{after * depth}")
-                assert len(rows) == 1
-            except DatabaseError as error:
-                refused = error.sqlstate
-            else:
-                refused = ""
-            assert refused in ("", "54001", "42601")  # the grammar's own stack ends at 10,000
-            assert depth > 40 or not refused
-        assert await run(session, "SELECT 1") == [(1,)]
+    for depth in (40, 3_000):
+        try:
+            rows = await run(session, f"SELECT {before * depth}{inside}{after * depth}")
+            assert len(rows) == 1
+        except DatabaseError as error:
+            refused = error.sqlstate
+        else:
+            refused = ""
+        assert refused in ("", "54001", "42601")  # the grammar's own stack ends at 10,000
+        assert depth > 40 or not refused
+    assert await run(session, "SELECT 1") == [(1,)]
 
 
-async def test_a_record_s_text_is_bounded() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        with pytest.raises(DatabaseError) as failed:
-            await run(session, f"SELECT length(({'row(' * 60}1{')' * 60})::text)")
-        assert failed.value.sqlstate == "54000"
+async def test_a_record_s_text_is_bounded(session: Session) -> None:
+    assert (await failure(session, f"SELECT length(({'row(' * 60}1{')' * 60})::text)")).sqlstate == "54000"

@@ -62,35 +62,31 @@ def room_to_recurse():
 
 
 @pytest.mark.usefixtures("room_to_recurse")
-async def test_long_texts() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for name, text in TEXTS.items():
-            await run(session, text(10))
-            short, long = [await calls(run(session, text(n))) for n in (150, 300)]
-            assert long < GROWTH_MAX * short, (name, short, long)
+async def test_long_texts(session: Session) -> None:
+    for name, text in TEXTS.items():
+        await run(session, text(10))
+        short, long = [await calls(run(session, text(n))) for n in (150, 300)]
+        assert long < GROWTH_MAX * short, (name, short, long)
 
 
 @pytest.mark.parametrize(
     ("way", "few", "many", "growth_max"), [("cascade", 60, 120, GROWTH_MAX), ("one by one", 40, 160, 2.4)]
 )
-async def test_dropping_tables(way: str, few: int, many: int, growth_max: float) -> None:
+async def test_dropping_tables(session: Session, way: str, few: int, many: int, growth_max: float) -> None:
     """Many at once cost as many are dropped; one costs as much among many as among few, but for the node's own work."""
-    async with running_node() as node:
-        session = session_of(node)
-        counts = []
-        for tables in (few, many):
-            await run(session, "CREATE SCHEMA many")
-            await run(session, "BEGIN")
-            for number in range(tables):
-                await run(session, f"CREATE TABLE many.t{number} (id serial PRIMARY KEY)")
-            await run(session, "COMMIT")
-            if way == "one by one":
-                counts.append(await calls(dropped_one_by_one(session)))
-            cascade = await calls(run(session, "DROP SCHEMA many CASCADE"))
-            if way == "cascade":
-                counts.append(cascade)
-        assert counts[1] < growth_max * counts[0], counts
+    counts = []
+    for tables in (few, many):
+        await run(session, "CREATE SCHEMA many")
+        await run(session, "BEGIN")
+        for number in range(tables):
+            await run(session, f"CREATE TABLE many.t{number} (id serial PRIMARY KEY)")
+        await run(session, "COMMIT")
+        if way == "one by one":
+            counts.append(await calls(dropped_one_by_one(session)))
+        cascade = await calls(run(session, "DROP SCHEMA many CASCADE"))
+        if way == "cascade":
+            counts.append(cascade)
+    assert counts[1] < growth_max * counts[0], counts
 
 
 OBJECTS = """
@@ -103,16 +99,14 @@ OBJECTS = """
 """
 
 
-async def test_statements_about_all_functions_and_types_of_a_schema() -> None:
+async def test_statements_about_all_functions_and_types_of_a_schema(session: Session) -> None:
     statements = ["GRANT ALL ON ALL FUNCTIONS IN SCHEMA many TO r", "DROP OWNED BY r", "DROP SCHEMA many CASCADE"]
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE ROLE r")
-        counts = []
-        for objects in (40, 120):
-            await run_script(session, "CREATE SCHEMA many;" + ";".join(OBJECTS.format(n=n) for n in range(objects)))
-            counts.append([await calls(run(session, text), "shardforge.sql") / objects for text in statements])
-        assert all(many < 1.25 * few for few, many in zip(*counts, strict=True)), counts
+    await run(session, "CREATE ROLE r")
+    counts = []
+    for objects in (40, 120):
+        await run_script(session, "CREATE SCHEMA many;" + ";".join(OBJECTS.format(n=n) for n in range(objects)))
+        counts.append([await calls(run(session, text), "shardforge.sql") / objects for text in statements])
+    assert all(many < 1.25 * few for few, many in zip(*counts, strict=True)), counts
 
 
 async def test_changes_of_a_table_with_many_partitions() -> None:
@@ -129,22 +123,20 @@ async def test_changes_of_a_table_with_many_partitions() -> None:
     assert all(many < 1.25 * few for few, many in zip(*counts, strict=True)), counts
 
 
-async def test_a_long_list_of_parameters_is_converted_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_long_list_of_parameters_is_converted_once(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     """A driver sends small numbers as smallint, where the column is an integer."""
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, k int)")
-        await run(session, "INSERT INTO t SELECT g, g FROM generate_series(1, 300) g")
-        made: list[int] = []
-        for module in (membership, values):
-            monkeypatch.setattr(module, "keys_of", lambda items, key: made.append(len(items)) or keys_of(items, key))
-        names = ", ".join(f"${number}" for number in range(1, 201))
-        prepared = session.prepare(f"SELECT count(*) FROM t WHERE k IN ({names})", (oids.INT2,) * 200)
-        assert prepared is not None
-        rows, _ = await session.fetch_all(await session.run(prepared, range(200)))
-        assert [tuple(row) for row in rows] == [(199,)]
-        assert made == [200]
-        await session.finish_implicit()
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, k int)")
+    await run(session, "INSERT INTO t SELECT g, g FROM generate_series(1, 300) g")
+    made: list[int] = []
+    for module in (membership, values):
+        monkeypatch.setattr(module, "keys_of", lambda items, key: made.append(len(items)) or keys_of(items, key))
+    names = ", ".join(f"${number}" for number in range(1, 201))
+    prepared = session.prepare(f"SELECT count(*) FROM t WHERE k IN ({names})", (oids.INT2,) * 200)
+    assert prepared is not None
+    rows, _ = await session.fetch_all(await session.run(prepared, range(200)))
+    assert [tuple(row) for row in rows] == [(199,)]
+    assert made == [200]
+    await session.finish_implicit()
 
 
 async def test_an_array_parameter_is_cast_once_for_all_rows() -> None:
@@ -165,16 +157,14 @@ async def test_an_array_parameter_is_cast_once_for_all_rows() -> None:
     assert long - short < 100 * 20, (short, long)
 
 
-async def test_changing_columns_reads_no_unrelated_tables() -> None:
+async def test_changing_columns_reads_no_unrelated_tables(session: Session) -> None:
     migration = (
         "BEGIN; COMMENT ON TABLE t0 IS 'first'; ALTER TABLE t0 ADD a int DEFAULT 1; ALTER TABLE t0 RENAME a TO b;"
         "ALTER TABLE t0 ALTER b TYPE bigint; ALTER TABLE t0 DROP b; ROLLBACK"
     )
-    async with running_node() as node:
-        session = session_of(node)
-        counts = []
-        for numbers in (range(10), range(10, 100)):
-            await run_script(session, ";".join(f"CREATE TABLE t{n} (id serial PRIMARY KEY)" for n in numbers))
-            await run_script(session, migration)
-            counts.append(await calls(run_script(session, migration), "shardforge.sql.ddl"))
-        assert counts[1] < counts[0] + 90, counts
+    counts = []
+    for numbers in (range(10), range(10, 100)):
+        await run_script(session, ";".join(f"CREATE TABLE t{n} (id serial PRIMARY KEY)" for n in numbers))
+        await run_script(session, migration)
+        counts.append(await calls(run_script(session, migration), "shardforge.sql.ddl"))
+    assert counts[1] < counts[0] + 90, counts

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import DatabaseError
-from tests.inprocess import failure, run, running_node, session_of
+from shardforge.sql.session.session import Session
+from tests.inprocess import failure, run
 
 FAILS = {
     "SELECT * FROM e WHERE 1/0 = 1": "22012",
@@ -36,47 +37,39 @@ PASSES = {
 }
 
 
-async def test_a_constant_that_fails_fails_the_statement_without_rows() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE e (id int PRIMARY KEY, n int)")
-        for text, sqlstate in FAILS.items():
-            assert (await failure(session, text)).sqlstate == sqlstate, text
-        for text, rows in PASSES.items():
-            assert await run(session, text) == rows, text
+async def test_a_constant_that_fails_fails_the_statement_without_rows(session: Session) -> None:
+    await run(session, "CREATE TABLE e (id int PRIMARY KEY, n int)")
+    for text, sqlstate in FAILS.items():
+        assert (await failure(session, text)).sqlstate == sqlstate, text
+    for text, rows in PASSES.items():
+        assert await run(session, text) == rows, text
 
 
-async def test_a_statement_that_fails_can_be_prepared() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "PREPARE p AS SELECT 1/0")
-        assert (await failure(session, "EXECUTE p")).sqlstate == "22012"
+async def test_a_statement_that_fails_can_be_prepared(session: Session) -> None:
+    await run(session, "PREPARE p AS SELECT 1/0")
+    assert (await failure(session, "EXECUTE p")).sqlstate == "22012"
 
 
 @pytest.mark.parametrize("values", [(5, 0, 2), (0, 5, 0)])
-async def test_statements_of_one_shape_are_judged_by_their_own_constants(values: tuple[int, ...]) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE e (id int PRIMARY KEY, n int)")
-        for value in values:
-            text = f"SELECT n FROM e WHERE n = 10 / {value}"
-            if value:
-                assert await run(session, text) == []
-            else:
-                assert (await failure(session, text)).sqlstate == "22012"
+async def test_statements_of_one_shape_are_judged_by_their_own_constants(
+    session: Session, values: tuple[int, ...]
+) -> None:
+    await run(session, "CREATE TABLE e (id int PRIMARY KEY, n int)")
+    for value in values:
+        text = f"SELECT n FROM e WHERE n = 10 / {value}"
+        if value:
+            assert await run(session, text) == []
+        else:
+            assert (await failure(session, text)).sqlstate == "22012"
 
 
-async def test_what_a_parameter_may_rule_out_is_not_computed_before() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        assert await run(session, "SELECT CASE WHEN $1 THEN 1 ELSE 1/0 END", (True,)) == [(1,)]
+async def test_what_a_parameter_may_rule_out_is_not_computed_before(session: Session) -> None:
+    assert await run(session, "SELECT CASE WHEN $1 THEN 1 ELSE 1/0 END", (True,)) == [(1,)]
 
 
-async def test_nullif_gives_its_first_argument_as_it_was_compared() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        text = "SELECT pg_typeof(nullif(1, 2.2))::text, nullif('a'::char(3), 'b'::text) || '|', nullif(5, 5)"
-        assert await run(session, text) == [("numeric", "a|", None)]
+async def test_nullif_gives_its_first_argument_as_it_was_compared(session: Session) -> None:
+    text = "SELECT pg_typeof(nullif(1, 2.2))::text, nullif('a'::char(3), 'b'::text) || '|', nullif(5, 5)"
+    assert await run(session, text) == [("numeric", "a|", None)]
 
 
 GIVEN = {
@@ -90,17 +83,15 @@ GIVEN = {
 }
 
 
-async def test_parameters_are_constants_too() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE e (id int PRIMARY KEY, n int)")
-        for text, fails in GIVEN.items():
-            assert await run(session, text, (1,)) == []
-            if fails:
-                with pytest.raises(DatabaseError, match="division by zero"):
-                    await run(session, text, (0,))
-            else:
-                assert await run(session, text, (0,)) == []
+async def test_parameters_are_constants_too(session: Session) -> None:
+    await run(session, "CREATE TABLE e (id int PRIMARY KEY, n int)")
+    for text, fails in GIVEN.items():
+        assert await run(session, text, (1,)) == []
+        if fails:
+            with pytest.raises(DatabaseError, match="division by zero"):
+                await run(session, text, (0,))
+        else:
+            assert await run(session, text, (0,)) == []
 
 
 FALSE = [
@@ -112,17 +103,15 @@ FALSE = [
 ]
 
 
-async def test_a_join_that_is_never_true_reads_nothing() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for table in "ab":
-            await run(session, f"CREATE TABLE {table} (id int PRIMARY KEY)")
-            await run(session, f"INSERT INTO {table} SELECT generate_series(1, 50)")
-        reads = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
-        before = await run(session, reads)
-        for text in FALSE:
-            assert await run(session, text, (1,) if "$1" in text else ()) in ([], [(0,)])
-            assert await run(session, reads) == before, text
-        left = "SELECT count(*), count(b.id) FROM a LEFT JOIN b ON false"
-        assert await run(session, left) == [(50, 0)]
-        assert await run(session, reads) == [(before[0][0] + 50,)]
+async def test_a_join_that_is_never_true_reads_nothing(session: Session) -> None:
+    for table in "ab":
+        await run(session, f"CREATE TABLE {table} (id int PRIMARY KEY)")
+        await run(session, f"INSERT INTO {table} SELECT generate_series(1, 50)")
+    reads = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
+    before = await run(session, reads)
+    for text in FALSE:
+        assert await run(session, text, (1,) if "$1" in text else ()) in ([], [(0,)])
+        assert await run(session, reads) == before, text
+    left = "SELECT count(*), count(b.id) FROM a LEFT JOIN b ON false"
+    assert await run(session, left) == [(50, 0)]
+    assert await run(session, reads) == [(before[0][0] + 50,)]

@@ -131,22 +131,20 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
     assert not {text: (few, many) for text, (few, many) in work.items() if many > few + 25}
 
 
-async def test_a_search_by_schema_finds_what_a_filter_passes() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await add_tenants(session, range(2))
-        await run(session, "CREATE FUNCTION f(i int) RETURNS int RETURN i")
-        await run_script(session, "INSERT INTO a (v) VALUES (1); ANALYZE a; CREATE TEMPORARY TABLE a (i int UNIQUE)")
-        searches = [("pg_class", "pg_table_is_visible(oid)"), ("pg_type", "pg_type_is_visible(oid)")]
-        searches += [("pg_index", "pg_table_is_visible(indexrelid)"), ("pg_namespace", "nspname IN ('s1', 'x', NULL)")]
-        for name, columns in SCHEMA_COLUMNS.items():
-            types = {one.name: one.type_oid for one in virtual_tables()[15][tuple(name.split("."))].columns}
-            searches += [(name, f"{one} = 's1'{'::regnamespace' * (types[one] == oids.OID)}") for one in columns]
-        for name in (name for name in FINDERS if name.startswith("information_schema")):
-            searches += [(name, f"{one} = 's1'") for one, finder in FINDERS[name].items() if lists_schemas(finder)]
-        for table, condition in searches:
-            passed = await run(session, f"SELECT count(*) FILTER (WHERE {condition}) FROM {table}")
-            assert await run(session, f"SELECT count(*) FROM {table} WHERE {condition}") == passed != [(0,)], table
+async def test_a_search_by_schema_finds_what_a_filter_passes(session: Session) -> None:
+    await add_tenants(session, range(2))
+    await run(session, "CREATE FUNCTION f(i int) RETURNS int RETURN i")
+    await run_script(session, "INSERT INTO a (v) VALUES (1); ANALYZE a; CREATE TEMPORARY TABLE a (i int UNIQUE)")
+    searches = [("pg_class", "pg_table_is_visible(oid)"), ("pg_type", "pg_type_is_visible(oid)")]
+    searches += [("pg_index", "pg_table_is_visible(indexrelid)"), ("pg_namespace", "nspname IN ('s1', 'x', NULL)")]
+    for name, columns in SCHEMA_COLUMNS.items():
+        types = {one.name: one.type_oid for one in virtual_tables()[15][tuple(name.split("."))].columns}
+        searches += [(name, f"{one} = 's1'{'::regnamespace' * (types[one] == oids.OID)}") for one in columns]
+    for name in (name for name in FINDERS if name.startswith("information_schema")):
+        searches += [(name, f"{one} = 's1'") for one, finder in FINDERS[name].items() if lists_schemas(finder)]
+    for table, condition in searches:
+        passed = await run(session, f"SELECT count(*) FILTER (WHERE {condition}) FROM {table}")
+        assert await run(session, f"SELECT count(*) FROM {table} WHERE {condition}") == passed != [(0,)], table
 
 
 async def test_kept_rows_are_bounded_and_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -162,13 +160,13 @@ async def test_kept_rows_are_bounded_and_come_back(monkeypatch: pytest.MonkeyPat
         assert 0 < sum(len(group.rows) for group in groups) <= 40
 
 
-async def test_a_scan_of_more_than_fits_gives_the_same_rows_and_keeps_none(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_scan_of_more_than_fits_gives_the_same_rows_and_keeps_none(
+    session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
     tables = ["pg_class", "pg_attrdef", "pg_constraint", "pg_depend", "pg_enum", "pg_index", "pg_trigger"]
-    async with running_node() as node:
-        session = session_of(node)
-        await add_tenants(session, range(2))
-        with monkeypatch.context() as patch:
-            patch.setattr(kept_rows, "_SCAN_SHARE", kept_rows.ROWS_MAX)
-            unkept = [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]
-        assert not session.catalog.derived[kept_rows._Groups]._of_objects
-        assert unkept == [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]
+    await add_tenants(session, range(2))
+    with monkeypatch.context() as patch:
+        patch.setattr(kept_rows, "_SCAN_SHARE", kept_rows.ROWS_MAX)
+        unkept = [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]
+    assert not session.catalog.derived[kept_rows._Groups]._of_objects
+    assert unkept == [await run(session, f"SELECT ROW(t.*)::text FROM {table} t ORDER BY 1") for table in tables]

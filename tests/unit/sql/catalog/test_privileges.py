@@ -10,8 +10,7 @@ from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.golden.releases import FORMAT_1, unpacked
-from tests.inprocess import failure, run, running_node, session_of
-from tests.unit.sql.routines.test_routines import on_node
+from tests.inprocess import failure, run, run_each, running_node, session_of
 from tests.wire import Wire, query, shown, with_node
 
 
@@ -23,7 +22,6 @@ async def prepared(node: Node) -> tuple[Session, Session]:
     return root, Session(node.instance, user="bob", database="shardforge")  # type: ignore[arg-type]
 
 
-@given_by(on_node)
 async def test_a_revoked_right_ends_at_once(node: Node) -> None:
     """The plan for the second statement is in the cache."""
     root, bob = await prepared(node)
@@ -34,7 +32,6 @@ async def test_a_revoked_right_ends_at_once(node: Node) -> None:
         assert (await failure(bob, sql)).sqlstate == "42501"
 
 
-@given_by(on_node)
 async def test_a_session_stays_its_role_s(node: Node) -> None:
     """Not that of another role which gets the name."""
     root, bob = await prepared(node)
@@ -60,18 +57,15 @@ async def test_a_session_stays_its_role_s(node: Node) -> None:
         "prepare p as select * from t; execute p",
     ],
 )
-@given_by(on_node)
-async def test_no_way_leads_around(node: Node, *, sql: str) -> None:
+async def test_no_way_leads_around(node: Node, sql: str) -> None:
     root, bob = await prepared(node)
     await run(root, "grant create on schema public to bob")
     await run(root, "revoke select on t from bob")
     *first, last = sql.split("; ")
-    for statement in first:
-        await run(bob, statement)
+    await run_each(bob, *first)
     assert (await failure(bob, last)).sqlstate == "42501"
 
 
-@given_by(on_node)
 async def test_others_sessions_are_hidden_and_safe(node: Node) -> None:
     root, bob = await prepared(node)
     watched = f"select query from pg_stat_activity where pid = {root.process_id}"
@@ -115,11 +109,9 @@ async def test_roles_of_an_earlier_release_keep_their_rights(
         assert ("privileges are checked now" in capsys.readouterr().err) is (start == 0)
 
 
-async def test_rights_on_what_is_built_in_are_refused_by_name() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for target in ("pg_authid", "FUNCTION pg_sleep(float8)", "FUNCTION pg_catalog.lower"):
-            error = await failure(session, f"REVOKE ALL ON {target} FROM PUBLIC")
-            assert (error.sqlstate, error.message.split(" on ")[0]) == ("0A000", "GRANT or REVOKE")
-        for absent in ("pg_sleep(text)", "public.lower(text)"):
-            assert (await failure(session, f"GRANT ALL ON FUNCTION {absent} TO PUBLIC")).sqlstate == "42883"
+async def test_rights_on_what_is_built_in_are_refused_by_name(session: Session) -> None:
+    for target in ("pg_authid", "FUNCTION pg_sleep(float8)", "FUNCTION pg_catalog.lower"):
+        error = await failure(session, f"REVOKE ALL ON {target} FROM PUBLIC")
+        assert (error.sqlstate, error.message.split(" on ")[0]) == ("0A000", "GRANT or REVOKE")
+    for absent in ("pg_sleep(text)", "public.lower(text)"):
+        assert (await failure(session, f"GRANT ALL ON FUNCTION {absent} TO PUBLIC")).sqlstate == "42883"

@@ -94,30 +94,28 @@ async def test_the_wait_is_seen_as_a_part_of_a_deadlock(connect):
         assert await allocated == 3
 
 
-async def test_a_cursor_from_before_allocates_from_the_altered_sequence():
-    async with pair() as both:
-        altering, allocating = await clients(both, "connect_to_leader")
-        await allocating.execute("BEGIN; DECLARE c CURSOR FOR SELECT nextval('s') FROM generate_series(1, 9000)")
-        values = [row[0] for row in await allocating.fetch("FETCH 1 FROM c")]
-        await altering.execute(f"{ALTER}; COMMIT")
-        values.append(await altering.fetchval(NEXT))
-        values += [row[0] for row in await allocating.fetch("FETCH ALL FROM c")]
-        assert len(set(values)) == 9001
+async def test_a_cursor_from_before_allocates_from_the_altered_sequence(both):
+    altering, allocating = await clients(both, "connect_to_leader")
+    await allocating.execute("BEGIN; DECLARE c CURSOR FOR SELECT nextval('s') FROM generate_series(1, 9000)")
+    values = [row[0] for row in await allocating.fetch("FETCH 1 FROM c")]
+    await altering.execute(f"{ALTER}; COMMIT")
+    values.append(await altering.fetchval(NEXT))
+    values += [row[0] for row in await allocating.fetch("FETCH ALL FROM c")]
+    assert len(set(values)) == 9001
 
 
-async def test_inserts_and_copies_on_both_nodes_get_different_values_while_it_is_altered():
-    async with pair() as both:
-        altering, chance = await both.connect_to_leader(), random.Random(1)
-        await altering.execute("CREATE TABLE t (id serial, n int)")
+async def test_inserts_and_copies_on_both_nodes_get_different_values_while_it_is_altered(both):
+    altering, chance = await both.connect_to_leader(), random.Random(1)
+    await altering.execute("CREATE TABLE t (id serial, n int)")
 
-        async def write(client):
-            for _ in range(30):
-                await client.execute("INSERT INTO t (n) VALUES (0)")
-                await client.copy_records_to_table("t", records=[(0,)] * chance.randrange(40), columns=["n"])
+    async def write(client):
+        for _ in range(30):
+            await client.execute("INSERT INTO t (n) VALUES (0)")
+            await client.copy_records_to_table("t", records=[(0,)] * chance.randrange(40), columns=["n"])
 
-        writing = asyncio.gather(write(await both.connect()), write(await both.connect_to_leader()))
-        while not writing.done():
-            await altering.execute("BEGIN; ALTER SEQUENCE t_id_seq CACHE 1")
-            await altering.execute(chance.choice(["COMMIT", "ROLLBACK"]))
-        await writing
-        assert await altering.fetchval("SELECT count(*) - count(DISTINCT id) FROM t") == 0
+    writing = asyncio.gather(write(await both.connect()), write(await both.connect_to_leader()))
+    while not writing.done():
+        await altering.execute("BEGIN; ALTER SEQUENCE t_id_seq CACHE 1")
+        await altering.execute(chance.choice(["COMMIT", "ROLLBACK"]))
+    await writing
+    assert await altering.fetchval("SELECT count(*) - count(DISTINCT id) FROM t") == 0

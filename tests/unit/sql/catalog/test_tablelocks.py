@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 
 import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
-from tests.locks import until_blocked
+from tests.inprocess import run
+from tests.locks import begin_waiting, until_blocked
 
 M = TableLockMode
 T = 1
@@ -24,10 +23,6 @@ def transactions(count):
     for number, owner in enumerate(owners, start=1):
         owner.transaction = TxnId(number)
     return owners
-
-
-def in_loop(test: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(test(), 10))
 
 
 CONFLICTS = """
@@ -51,7 +46,6 @@ def test_conflicts_are_those_of_the_manual(line: str):
         assert locks.try_acquire(LockOwner(), T, M[name]) is (mark == ".")
 
 
-@given_by(in_loop)
 async def test_a_waiter_is_served_in_turn_and_nobody_overtakes_it():
     locks, a, b, c = TableLocks(), LockOwner("a"), LockOwner("b"), LockOwner("c")
     order: list[str] = []
@@ -76,7 +70,6 @@ async def test_a_waiter_is_served_in_turn_and_nobody_overtakes_it():
     assert list(locks.held()) == []
 
 
-@given_by(in_loop)
 async def test_a_holder_asking_for_more_does_not_wait_behind_others():
     locks, a, b = TableLocks(), LockOwner(), LockOwner()
     await locks.acquire(a, T, M.ACCESS_SHARE)
@@ -87,7 +80,6 @@ async def test_a_holder_asking_for_more_does_not_wait_behind_others():
     await waiting
 
 
-@given_by(in_loop)
 async def test_nowait_and_timeout_leave_nothing_behind():
     locks, a, b = TableLocks(), LockOwner(), LockOwner()
     await locks.acquire(a, T, M.EXCLUSIVE)
@@ -99,7 +91,6 @@ async def test_nowait_and_timeout_leave_nothing_behind():
     assert list(locks.held()) == []
 
 
-@given_by(in_loop)
 async def test_upgrades_of_two_owners_are_a_deadlock():
     locks, (a, b) = TableLocks(), transactions(2)
     await locks.acquire(a, T, M.ACCESS_SHARE)
@@ -113,7 +104,6 @@ async def test_upgrades_of_two_owners_are_a_deadlock():
     await waiting
 
 
-@given_by(in_loop)
 async def test_the_oldest_in_a_cycle_of_waiters_alone_goes_ahead_of_them():
     locks, (b, a, c, d) = TableLocks(), transactions(4)
     await locks.acquire(a, 1, M.ACCESS_SHARE)
@@ -130,7 +120,6 @@ async def test_the_oldest_in_a_cycle_of_waiters_alone_goes_ahead_of_them():
         await task
 
 
-@given_by(in_loop)
 async def test_a_granted_waiter_blocks_nobody_before_it_resumes():
     locks, (a, b, c) = TableLocks(), transactions(3)
     await locks.acquire(a, T, M.ACCESS_EXCLUSIVE)
@@ -146,26 +135,21 @@ async def test_a_granted_waiter_blocks_nobody_before_it_resumes():
 
 
 @pytest.mark.parametrize("row_first", [True, False])
-@given_by(in_loop)
-async def test_a_cycle_over_a_row_and_a_table_is_found(*, row_first: bool):
-    async with running_node() as node:
-        one, two = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE r (a int PRIMARY KEY, b int)")
-        await run(one, "INSERT INTO r VALUES (1, 0)")
-        await run(one, "CREATE TABLE t (a int)")
-        for session in (one, two):
-            await run(session, "BEGIN")
-        await run(one, "UPDATE r SET b = 1 WHERE a = 1")
-        await run(two, "ALTER TABLE t ADD COLUMN b int")
-        first, second = (two, "UPDATE r SET b = 2 WHERE a = 1"), (one, "SELECT * FROM t")
-        if not row_first:
-            first, second = second, first
-        waiting = asyncio.create_task(run(*first))
-        await until_blocked(first[0], waiting)
-        results = await asyncio.wait_for(
-            asyncio.gather(_settled(run(*second), second[0]), _settled(waiting, first[0])), 5
-        )
-        assert sorted(results) == ["", "40P01"]
+async def test_a_cycle_over_a_row_and_a_table_is_found(one, two, row_first: bool):
+    await run(one, "CREATE TABLE r (a int PRIMARY KEY, b int)")
+    await run(one, "INSERT INTO r VALUES (1, 0)")
+    await run(one, "CREATE TABLE t (a int)")
+    for session in (one, two):
+        await run(session, "BEGIN")
+    await run(one, "UPDATE r SET b = 1 WHERE a = 1")
+    await run(two, "ALTER TABLE t ADD COLUMN b int")
+    first, second = (two, "UPDATE r SET b = 2 WHERE a = 1"), (one, "SELECT * FROM t")
+    if not row_first:
+        first, second = second, first
+    waiting = asyncio.create_task(run(*first))
+    await until_blocked(first[0], waiting)
+    results = await asyncio.wait_for(asyncio.gather(_settled(run(*second), second[0]), _settled(waiting, first[0])), 5)
+    assert sorted(results) == ["", "40P01"]
 
 
 async def _settled(work: Awaitable[object], session: object) -> str:
@@ -178,21 +162,16 @@ async def _settled(work: Awaitable[object], session: object) -> str:
     return ""
 
 
-@given_by(in_loop)
-async def test_a_statement_sees_the_table_as_the_ddl_it_waited_for_left_it():
-    async with running_node() as node:
-        one, two = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE t (a int)")
-        await run(one, "BEGIN")
-        await run(one, "ALTER TABLE t ADD COLUMN b int DEFAULT 7")
-        waiting = asyncio.create_task(run(two, "INSERT INTO t (a) VALUES (1)"))
-        await until_blocked(two, waiting)
-        await run(one, "COMMIT")
-        await waiting
-        assert await run(two, "SELECT a, b FROM t") == [(1, 7)]
+async def test_a_statement_sees_the_table_as_the_ddl_it_waited_for_left_it(one, two):
+    await run(one, "CREATE TABLE t (a int)")
+    await run(one, "BEGIN")
+    await run(one, "ALTER TABLE t ADD COLUMN b int DEFAULT 7")
+    waiting = await begin_waiting(two, "INSERT INTO t (a) VALUES (1)")
+    await run(one, "COMMIT")
+    await waiting
+    assert await run(two, "SELECT a, b FROM t") == [(1, 7)]
 
 
-@given_by(in_loop)
 async def test_tables_that_others_may_not_read_are_counted():
     locks, a, b = TableLocks(), LockOwner("a"), LockOwner("b")
     await locks.acquire(a, T, M.ACCESS_SHARE)

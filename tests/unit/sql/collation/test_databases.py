@@ -122,29 +122,27 @@ async def test_templates_and_backups_keep_the_locale(tmp_path: Path) -> None:
         assert await run(copy, FIRST) == [("a100",), ("A100",), ("a101",)]
 
 
-async def test_the_options_of_create_database() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for options, sqlstate in (
-            ("locale 'xx_YY.UTF-8'", "42809"),
-            ("lc_ctype 'de_DE.ISO-8859-1'", "42809"),
-            ("locale_provider other", "42P17"),
-            ("icu_locale 'de'", "42P17"),
-            ("locale_provider icu", "22023"),
-            ("locale_provider builtin locale 'en_US'", "42809"),
-            ("locale_provider icu icu_locale 'de' icu_rules '&b < a'", "0A000"),
-        ):
-            assert (await failure(session, f"create database d {options}")).sqlstate == sqlstate, options
-        for name, options, answer in (
-            ("b", "locale_provider builtin builtin_locale 'C.UTF-8' locale 'en_US'", (False, False, "ß")),
-            ("i", "locale_provider icu locale 'de_DE.UTF-8'", (True, True, "SS")),
-            ("c", "locale 'sv_SE.UTF-8'", (True, False, "ß")),
-        ):
-            await run(session, f"create database {name} {options}")
-            inside = session_of(node, database=name)
-            assert (await run(inside, FACTS))[0][0] == name
-            assert await run(inside, "select 'a' < 'B', 'ä' < 'z', upper('ß')") == [answer]
-        assert ["sv_SE" in notice.message for _, notice in session.notices] == [True]
+async def test_the_options_of_create_database(node: Node, session: Session) -> None:
+    for options, sqlstate in (
+        ("locale 'xx_YY.UTF-8'", "42809"),
+        ("lc_ctype 'de_DE.ISO-8859-1'", "42809"),
+        ("locale_provider other", "42P17"),
+        ("icu_locale 'de'", "42P17"),
+        ("locale_provider icu", "22023"),
+        ("locale_provider builtin locale 'en_US'", "42809"),
+        ("locale_provider icu icu_locale 'de' icu_rules '&b < a'", "0A000"),
+    ):
+        assert (await failure(session, f"create database d {options}")).sqlstate == sqlstate, options
+    for name, options, answer in (
+        ("b", "locale_provider builtin builtin_locale 'C.UTF-8' locale 'en_US'", (False, False, "ß")),
+        ("i", "locale_provider icu locale 'de_DE.UTF-8'", (True, True, "SS")),
+        ("c", "locale 'sv_SE.UTF-8'", (True, False, "ß")),
+    ):
+        await run(session, f"create database {name} {options}")
+        inside = session_of(node, database=name)
+        assert (await run(inside, FACTS))[0][0] == name
+        assert await run(inside, "select 'a' < 'B', 'ä' < 'z', upper('ß')") == [answer]
+    assert ["sv_SE" in notice.message for _, notice in session.notices] == [True]
 
 
 async def test_a_node_does_not_start_with_an_unknown_locale() -> None:

@@ -15,6 +15,7 @@ from shardforge.sql.columnar import copy as copying
 from shardforge.sql.columnar import database, filling, keeper
 from shardforge.sql.columnar.table_copy import TableCopy
 from shardforge.txn.feeds import change_watcher
+from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
@@ -140,20 +141,18 @@ def test_an_idle_node_draws_no_timestamp_for_the_copy(monkeypatch):
     on_node(test)
 
 
-def test_a_snapshot_reads_a_copy_that_is_younger_unless_rows_have_changed():
-    async def test(node, session):
-        other = session_of(node)
-        await doing(*LOAD)(node, session)
-        for change, by_columns in (("SELECT 1", 1), ("DELETE FROM sale WHERE id = 7", 0)):
-            await node.instance.columnar.copy.close()
-            await doing("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM sale WHERE id = 1")(node, session)
-            await run(other, change)
-            before = node.telemetry.columnar_queries_total
-            assert (await run(session, REPORT))[0][0] == ROWS
-            assert node.telemetry.columnar_queries_total == before + by_columns
-            await run(session, "COMMIT")
-
-    on_node(test)
+@given_by(on_node)
+async def test_a_snapshot_reads_a_copy_that_is_younger_unless_rows_have_changed(node, session):
+    other = session_of(node)
+    await doing(*LOAD)(node, session)
+    for change, by_columns in (("SELECT 1", 1), ("DELETE FROM sale WHERE id = 7", 0)):
+        await node.instance.columnar.copy.close()
+        await doing("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM sale WHERE id = 1")(node, session)
+        await run(other, change)
+        before = node.telemetry.columnar_queries_total
+        assert (await run(session, REPORT))[0][0] == ROWS
+        assert node.telemetry.columnar_queries_total == before + by_columns
+        await run(session, "COMMIT")
 
 
 def test_more_changes_than_the_feed_keeps_are_found_by_a_worker(monkeypatch, inserted):
@@ -337,25 +336,23 @@ async def groups_agree(node, session, columns):
     await run(session, "SET shardforge.columnar = on")
 
 
-def test_changes_of_columns_are_followed_without_reading_a_row(monkeypatch, inserted):
-    async def test(node, session):
-        await doing(*LOAD, REPORT)(node, session)
-        monkeypatch.delattr(filling.Filling, "_fill")
-        await run(session, "UPDATE sale SET amount = 5 WHERE id = 1")  # the copy hears of it after the changes
-        added = (f"ADD c{place} {kind} DEFAULT {value}" for place, (kind, value) in enumerate(DEFAULTS.items()))
-        await run(session, f"ALTER TABLE sale {', '.join(added)}")
-        await run(session, "UPDATE sale SET c0 = 'new', c2 = NULL WHERE id = 2")
-        await groups_agree(node, session, ", ".join(f"c{place}" for place in range(len(DEFAULTS))))
-        await doing(
-            "ALTER TABLE sale DROP amount, DROP c1, ADD amount int DEFAULT 3",
-            "ALTER TABLE sale RENAME c0 TO state",
-            "INSERT INTO sale (id, amount) VALUES (0, 8)",
-        )(node, session)
-        await columns_agree(node, session)
-        await groups_agree(node, session, "state")
-        assert inserted == [ROWS, 2, 1]
-
-    on_node(test)
+@given_by(on_node)
+async def test_changes_of_columns_are_followed_without_reading_a_row(node, session, *, monkeypatch, inserted):
+    await doing(*LOAD, REPORT)(node, session)
+    monkeypatch.delattr(filling.Filling, "_fill")
+    await run(session, "UPDATE sale SET amount = 5 WHERE id = 1")  # the copy hears of it after the changes
+    added = (f"ADD c{place} {kind} DEFAULT {value}" for place, (kind, value) in enumerate(DEFAULTS.items()))
+    await run(session, f"ALTER TABLE sale {', '.join(added)}")
+    await run(session, "UPDATE sale SET c0 = 'new', c2 = NULL WHERE id = 2")
+    await groups_agree(node, session, ", ".join(f"c{place}" for place in range(len(DEFAULTS))))
+    await doing(
+        "ALTER TABLE sale DROP amount, DROP c1, ADD amount int DEFAULT 3",
+        "ALTER TABLE sale RENAME c0 TO state",
+        "INSERT INTO sale (id, amount) VALUES (0, 8)",
+    )(node, session)
+    await columns_agree(node, session)
+    await groups_agree(node, session, "state")
+    assert inserted == [ROWS, 2, 1]
 
 
 def test_a_resting_table_is_altered_too(tmp_path, inserted):
@@ -376,13 +373,11 @@ def test_a_dropped_column_leaves_the_copy_unasked(monkeypatch):
 
 
 @pytest.mark.parametrize("column", ["date DEFAULT 'infinity'", "numeric(5, 2) DEFAULT 'NaN'"])
-def test_a_default_that_duckdb_cannot_hold_leaves_the_other_columns_usable(column):
-    async def test(node, session):
-        await doing(*LOAD, REPORT, f"ALTER TABLE sale ADD odd {column}")(node, session)
-        await columns_agree(node, session)
-        assert await run(session, "SELECT count(odd) FROM sale") == [(ROWS,)]
-
-    on_node(test)
+@given_by(on_node)
+async def test_a_default_that_duckdb_cannot_hold_leaves_the_other_columns_usable(node, session, *, column):
+    await doing(*LOAD, REPORT, f"ALTER TABLE sale ADD odd {column}")(node, session)
+    await columns_agree(node, session)
+    assert await run(session, "SELECT count(odd) FROM sale") == [(ROWS,)]
 
 
 def test_a_copy_that_nobody_has_asked_for_waits_to_learn_which_columns_are_wide(monkeypatch):

@@ -15,7 +15,7 @@ from shardforge.sql.columnar import database, keeper
 from shardforge.sql.columnar.overlays import NotCopiedError
 from shardforge.txn.feeds import feed
 from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, open_feeds, run, run_text, running_node, session_of
+from tests.inprocess import MEMORY, failure, open_feeds, run, run_text, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
 
@@ -248,9 +248,7 @@ async def test_a_serializable_transaction_has_read_what_columns_read(node, sessi
     await run(session, f"INSERT INTO sale (id, pieces) VALUES ({ROWS + 1}, 1)")
     await run(other, f"INSERT INTO sale (id, pieces) VALUES ({ROWS + 2}, 1)")
     await run(session, "COMMIT")
-    with pytest.raises(DatabaseError) as raised:
-        await run(other, "COMMIT")
-    assert raised.value.sqlstate == "40001"
+    assert (await failure(other, "COMMIT")).sqlstate == "40001"
 
 
 @given_by(on_node)
@@ -369,9 +367,7 @@ async def test_errors_are_those_of_rows(node, session, *, caplog):
         ("SELECT count(date_trunc('year', born::timestamp)) FROM person", "22008"),
         ("SELECT sum(amount) / sum(pieces - pieces) FROM sale", "22012"),
     ):
-        with pytest.raises(DatabaseError) as raised:
-            await run(session, query)
-        assert raised.value.sqlstate == sqlstate, query
+        assert (await failure(session, query)).sqlstate == sqlstate, query
     assert "answered by rows" in caplog.text
     assert "92233720368547" not in caplog.text, "the log has no values of rows"
 

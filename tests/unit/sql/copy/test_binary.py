@@ -52,25 +52,23 @@ async def copy_in(session: Session, sql: str, data: bytes, step: int) -> str:
     return tag
 
 
-async def test_every_type_travels_as_postgresql_sends_it() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "SET timezone = 'UTC'")
-        for number, case in enumerate(cases("binary.jsonl")):
-            written, back = f"written{number}", f"back{number}"
-            for table in (written, back):
-                await run(session, f"CREATE TABLE {table} (id serial, v {case['type']})")
-            for value in case["values"]:
-                text = "NULL" if value is None else "'" + value.replace("'", "''") + "'"
-                insert = f"INSERT INTO {written} (v) VALUES ({text}::text::{case['type']})"
-                await run(session, insert)
-            query = f"SELECT v FROM {written} ORDER BY id"
-            data = await copy_out(session, f"COPY ({query}) TO STDOUT (FORMAT binary)")
-            assert data.hex() == case["binary"], case
-            target = f"COPY {back} (v) FROM STDIN WITH BINARY"
-            assert await copy_in(session, target, data, 7) == "COPY 3"
-            copied = await run_text(session, f"SELECT v FROM {back} ORDER BY id")
-            assert copied == await run_text(session, query), case["type"]
+async def test_every_type_travels_as_postgresql_sends_it(session: Session) -> None:
+    await run(session, "SET timezone = 'UTC'")
+    for number, case in enumerate(cases("binary.jsonl")):
+        written, back = f"written{number}", f"back{number}"
+        for table in (written, back):
+            await run(session, f"CREATE TABLE {table} (id serial, v {case['type']})")
+        for value in case["values"]:
+            text = "NULL" if value is None else "'" + value.replace("'", "''") + "'"
+            insert = f"INSERT INTO {written} (v) VALUES ({text}::text::{case['type']})"
+            await run(session, insert)
+        query = f"SELECT v FROM {written} ORDER BY id"
+        data = await copy_out(session, f"COPY ({query}) TO STDOUT (FORMAT binary)")
+        assert data.hex() == case["binary"], case
+        target = f"COPY {back} (v) FROM STDIN WITH BINARY"
+        assert await copy_in(session, target, data, 7) == "COPY 3"
+        copied = await run_text(session, f"SELECT v FROM {back} ORDER BY id")
+        assert copied == await run_text(session, query), case["type"]
 
 
 @pytest.mark.parametrize("step", [1, 1000])

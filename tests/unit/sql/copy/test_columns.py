@@ -11,9 +11,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from shardforge.errors import DatabaseError
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import MEMORY, run, running_node, session_of
-from tests.peers import run as run_on
 from tests.three_nodes import until
 from tests.unit.sql.bulk.test_copy import copied
 
@@ -47,19 +46,18 @@ VALUES = (
     """ '{a,NULL,"b \\"c\\""}', '{2000-01-01}', 'ab', '1 day 2 hours', '10.0.0.1', 'ok'"""
 )
 
+node = async_fixture(lambda: running_node(CONFIG))
 
-def on_node(test):
-    async def whole():
-        async with running_node(CONFIG) as node:
-            session = session_of(node)
-            await run(session, "CREATE TYPE mood AS ENUM ('sad', 'ok')")
-            columns = ", ".join(f"{name} {sql}" for name, (sql, _, _) in COLUMNS.items())
-            await run(session, f"CREATE TABLE t ({columns}, PRIMARY KEY (id))")
-            await run(session, f"INSERT INTO t VALUES ({VALUES})")
-            await run(session, "INSERT INTO t (id) VALUES (2)")
-            await test(node, session)
 
-    run_on("uvloop", whole)
+@async_fixture
+async def session(node):
+    session = session_of(node)
+    await run(session, "CREATE TYPE mood AS ENUM ('sad', 'ok')")
+    columns = ", ".join(f"{name} {sql}" for name, (sql, _, _) in COLUMNS.items())
+    await run(session, f"CREATE TABLE t ({columns}, PRIMARY KEY (id))")
+    await run(session, f"INSERT INTO t VALUES ({VALUES})")
+    await run(session, "INSERT INTO t (id) VALUES (2)")
+    return session
 
 
 async def copy_out(session, command):
@@ -80,8 +78,7 @@ async def table_of(session, query):
     return pa.ipc.open_stream(data).read_all()
 
 
-@given_by(on_node)
-async def test_each_type_is_exact_or_text(node, session):
+async def test_each_type_is_exact_or_text(session):
     data, tag = await copy_out(session, "COPY t TO STDOUT (FORMAT arrow)")
     assert tag == "COPY 2"
     table = pa.ipc.open_stream(data).read_all()
@@ -92,8 +89,7 @@ async def test_each_type_is_exact_or_text(node, session):
     ]
 
 
-@given_by(on_node)
-async def test_what_went_out_comes_in_again(node, session):
+async def test_what_went_out_comes_in_again(session):
     await run(session, "CREATE TABLE back (LIKE t)")
     arrow, _ = await copy_out(session, "COPY t TO STDOUT (FORMAT arrow)")
     parquet, _ = await copy_out(session, "COPY (SELECT * FROM t) TO STDOUT (FORMAT parquet)")
@@ -106,8 +102,7 @@ async def test_what_went_out_comes_in_again(node, session):
         await run(session, "TRUNCATE back")
 
 
-@given_by(on_node)
-async def test_columns_of_other_types_are_converted_as_constants_are(node, session):
+async def test_columns_of_other_types_are_converted_as_constants_are(session):
     given = pa.table(
         {
             "id": pa.array([7, 8], pa.uint8()),
@@ -170,8 +165,7 @@ READ = [
 ]
 
 
-@given_by(on_node)
-async def test_each_arrow_type_keeps_its_meaning(node, session):
+async def test_each_arrow_type_keeps_its_meaning(session):
     await run(session, "SET timezone = 'UTC'")
     columns = {f"c{n}": pa.array([value, None], kind) for n, (value, kind, _, _) in enumerate(READ)}
     await run(session, f"CREATE TABLE a (n int, {', '.join(f'c{n} {case[2]}' for n, case in enumerate(READ))})")
@@ -180,7 +174,6 @@ async def test_each_arrow_type_keeps_its_meaning(node, session):
     assert found == [tuple(case[3] for case in READ), (None,) * len(READ)]
 
 
-@given_by(on_node)
 async def test_bad_files_are_refused_and_leave_nothing(node, session):
     beyond = arrow(id=[5], small=["1234567"]).replace(b"\7\0\0\0" + b"1234", b"\7\0\0\x70" + b"1234")
     for data, sqlstate, message in (
@@ -206,8 +199,7 @@ async def test_bad_files_are_refused_and_leave_nothing(node, session):
     await until(lambda: node.instance.spill.used == 0)
 
 
-@given_by(on_node)
-async def test_options_and_values_that_do_not_fit_are_refused(node, session):
+async def test_options_and_values_that_do_not_fit_are_refused(session):
     for command, sqlstate in (
         ("COPY t TO STDOUT (FORMAT arrow, DELIMITER ',')", "42601"),
         ("COPY t TO STDOUT (FORMAT parquet, HEADER)", "42601"),
@@ -222,8 +214,7 @@ async def test_options_and_values_that_do_not_fit_are_refused(node, session):
         assert raised.value.sqlstate == sqlstate, command
 
 
-@given_by(on_node)
-async def test_a_numeric_is_a_decimal_where_its_digits_are_known_before(node, session):
+async def test_a_numeric_is_a_decimal_where_its_digits_are_known_before(session):
     for expression, known in (
         ("sum(amount)", pa.decimal128(38, 2)),
         ("sum(amount * 1.5) + max(amount)", pa.decimal128(38, 3)),
@@ -236,7 +227,6 @@ async def test_a_numeric_is_a_decimal_where_its_digits_are_known_before(node, se
         assert (await table_of(session, f"SELECT {expression} x FROM t")).schema.types == [known], expression
 
 
-@given_by(on_node)
 async def test_large_results_come_from_the_columnar_copy_and_are_the_same(node, session):
     await run(
         session,

@@ -106,63 +106,57 @@ async def test_a_worker_and_lines_one_by_one_come_to_the_same(
     assert by_worker == by_lines
 
 
-async def test_inside_a_block_and_beside_others(encoded: list[int]) -> None:
-    async with running_node() as node:
-        session, other = session_of(node), session_of(node)
-        await run(session, "CREATE TABLE t (a int, b text)")
-        await run(session, "INSERT INTO t VALUES (0, 'first')")
-        await run(session, "BEGIN")
-        lines = "".join(f"{n}\ttext {n}\n" for n in range(1, ROWS + 1))
-        assert await copied(session, "COPY t FROM STDIN", lines) == f"COPY {ROWS}"
-        assert sum(encoded) == ROWS
-        await run(session, "INSERT INTO t VALUES (-1, 'last')")
-        assert await run(other, "SELECT count(*) FROM t") == [(1,)]
-        await run(other, "INSERT INTO t VALUES (0, 'beside')")
-        await run(session, "COMMIT")
-        assert await run(other, "SELECT count(*), sum(a) FROM t") == [(ROWS + 3, ROWS * (ROWS + 1) // 2 - 1)]
-        await run(session, "BEGIN ISOLATION LEVEL REPEATABLE READ")
-        await copied(session, "COPY t FROM STDIN WITH (FORMAT csv, HEADER)", "a,b\n" + lines.replace("\t", ","))
-        await run(session, "ROLLBACK")
-        assert await run(other, "SELECT count(*) FROM t") == [(ROWS + 3,)]
+async def test_inside_a_block_and_beside_others(session: Session, other: Session, encoded: list[int]) -> None:
+    await run(session, "CREATE TABLE t (a int, b text)")
+    await run(session, "INSERT INTO t VALUES (0, 'first')")
+    await run(session, "BEGIN")
+    lines = "".join(f"{n}\ttext {n}\n" for n in range(1, ROWS + 1))
+    assert await copied(session, "COPY t FROM STDIN", lines) == f"COPY {ROWS}"
+    assert sum(encoded) == ROWS
+    await run(session, "INSERT INTO t VALUES (-1, 'last')")
+    assert await run(other, "SELECT count(*) FROM t") == [(1,)]
+    await run(other, "INSERT INTO t VALUES (0, 'beside')")
+    await run(session, "COMMIT")
+    assert await run(other, "SELECT count(*), sum(a) FROM t") == [(ROWS + 3, ROWS * (ROWS + 1) // 2 - 1)]
+    await run(session, "BEGIN ISOLATION LEVEL REPEATABLE READ")
+    await copied(session, "COPY t FROM STDIN WITH (FORMAT csv, HEADER)", "a,b\n" + lines.replace("\t", ","))
+    await run(session, "ROLLBACK")
+    assert await run(other, "SELECT count(*) FROM t") == [(ROWS + 3,)]
 
 
-async def test_a_key_that_another_transaction_has_just_inserted(encoded: list[int]) -> None:
-    async with running_node() as node:
-        session, other = session_of(node), session_of(node)
-        await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
-        await run(session, "INSERT INTO t VALUES (0, 'first')")
-        await run(other, "BEGIN")
-        await run(other, "INSERT INTO t VALUES (500, 'other')")
-        await run(session, "SET lock_timeout = 50")
-        lines = "".join(f"{n}\ttext {n}\n" for n in range(1, ROWS + 1))
-        with pytest.raises(DatabaseError) as waited:
-            await copied(session, "COPY t FROM STDIN", lines)
-        assert waited.value.sqlstate == "55P03"
-        await run(other, "COMMIT")
-        with pytest.raises(DatabaseError) as failed:
-            await copied(session, "COPY t FROM STDIN", lines)
-        assert failed.value.context == "COPY t, line 500"
-        assert (await failure(session, "INSERT INTO t VALUES (500, 'x')")).sqlstate == "23505"
-        assert await run(session, "SELECT count(*) FROM t") == [(2,)]
+async def test_a_key_that_another_transaction_has_just_inserted(
+    session: Session, other: Session, encoded: list[int]
+) -> None:
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
+    await run(session, "INSERT INTO t VALUES (0, 'first')")
+    await run(other, "BEGIN")
+    await run(other, "INSERT INTO t VALUES (500, 'other')")
+    await run(session, "SET lock_timeout = 50")
+    lines = "".join(f"{n}\ttext {n}\n" for n in range(1, ROWS + 1))
+    with pytest.raises(DatabaseError) as waited:
+        await copied(session, "COPY t FROM STDIN", lines)
+    assert waited.value.sqlstate == "55P03"
+    await run(other, "COMMIT")
+    with pytest.raises(DatabaseError) as failed:
+        await copied(session, "COPY t FROM STDIN", lines)
+    assert failed.value.context == "COPY t, line 500"
+    assert (await failure(session, "INSERT INTO t VALUES (500, 'x')")).sqlstate == "23505"
+    assert await run(session, "SELECT count(*) FROM t") == [(2,)]
 
 
-async def test_lines_that_end_in_another_way(encoded: list[int]) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (a int, b text)")
-        data = "a,b\r" + "".join(f"{n},text {n}\r" for n in range(1, ROWS + 1))
-        for count in (1, 2):  # into an empty table, and beside rows
-            tag = await copied(session, "COPY t FROM STDIN WITH (FORMAT csv, HEADER)", data)
-            assert tag == f"COPY {ROWS}"
-            assert await run(session, "SELECT count(*) FROM t") == [(count * ROWS,)]
+async def test_lines_that_end_in_another_way(session: Session, encoded: list[int]) -> None:
+    await run(session, "CREATE TABLE t (a int, b text)")
+    data = "a,b\r" + "".join(f"{n},text {n}\r" for n in range(1, ROWS + 1))
+    for count in (1, 2):  # into an empty table, and beside rows
+        tag = await copied(session, "COPY t FROM STDIN WITH (FORMAT csv, HEADER)", data)
+        assert tag == f"COPY {ROWS}"
+        assert await run(session, "SELECT count(*) FROM t") == [(count * ROWS,)]
 
 
-async def test_an_exclusion_constraint_holds_for_an_empty_table_too(encoded: list[int]) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (a int, b int4range, EXCLUDE USING gist (b WITH &&))")
-        lines = "".join(f"{n}\t[{n},{n + 1})\n" for n in (*range(ROWS), 77))
-        with pytest.raises(DatabaseError) as failed:
-            await copied(session, "COPY t FROM STDIN", lines)
-        assert failed.value.sqlstate == "23P01"
-        assert encoded
+async def test_an_exclusion_constraint_holds_for_an_empty_table_too(session: Session, encoded: list[int]) -> None:
+    await run(session, "CREATE TABLE t (a int, b int4range, EXCLUDE USING gist (b WITH &&))")
+    lines = "".join(f"{n}\t[{n},{n + 1})\n" for n in (*range(ROWS), 77))
+    with pytest.raises(DatabaseError) as failed:
+        await copied(session, "COPY t FROM STDIN", lines)
+    assert failed.value.sqlstate == "23P01"
+    assert encoded

@@ -11,6 +11,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.sql.execute.context import PORTION_ROWS
+from shardforge.sql.session.session import Session
 from tests.inprocess import run, running_node, session_of
 from tests.unit.sql.bulk.test_copy import copying
 
@@ -101,31 +102,27 @@ def test_one_piece_of_many_rows_lets_others_run_after_each_portion() -> None:
 
 
 @pytest.mark.parametrize("form", ["text", "csv"])
-async def test_an_empty_line_is_a_row_of_a_table_without_columns(form: str) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t ()")
-        session.begin_statement(command := f"COPY t FROM STDIN (FORMAT {form})")
-        copy = (await session.run(session.prepare(command), ())).copy_in
-        await copy.feed(b"\n\n")
-        assert await copy.finish() == "COPY 2"
-        with pytest.raises(QueryError, match="extra data"):
-            await copy.feed(b"x\n")
+async def test_an_empty_line_is_a_row_of_a_table_without_columns(session: Session, form: str) -> None:
+    await run(session, "CREATE TABLE t ()")
+    session.begin_statement(command := f"COPY t FROM STDIN (FORMAT {form})")
+    copy = (await session.run(session.prepare(command), ())).copy_in
+    await copy.feed(b"\n\n")
+    assert await copy.finish() == "COPY 2"
+    with pytest.raises(QueryError, match="extra data"):
+        await copy.feed(b"x\n")
 
 
 @pytest.mark.parametrize(("verbosity", "told"), [("verbose", 3), ("default", 1), ("silent", 0)])
-async def test_rows_that_a_domain_refuses_are_left_out_and_told(verbosity: str, told: int) -> None:
+async def test_rows_that_a_domain_refuses_are_left_out_and_told(session: Session, verbosity: str, told: int) -> None:
     notices = [
         'skipping row due to data type incompatibility at line 1 for column "a": "0"',
         'skipping row due to data type incompatibility at line 3 for column "a": null input',
         "2 rows were skipped due to data type incompatibility",
     ]
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0)")
-        await run(session, "CREATE TABLE t (a positive)")
-        command = f"COPY t FROM STDIN (ON_ERROR ignore, LOG_VERBOSITY {verbosity})"
-        async with copying(session, command) as copy:
-            await copy.feed(b"0\n1\n\\N\n")
-            assert await copy.finish() == "COPY 1"
-        assert [notice.message for _, notice in session.notices] == notices[len(notices) - told :]
+    await run(session, "CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0)")
+    await run(session, "CREATE TABLE t (a positive)")
+    command = f"COPY t FROM STDIN (ON_ERROR ignore, LOG_VERBOSITY {verbosity})"
+    async with copying(session, command) as copy:
+        await copy.feed(b"0\n1\n\\N\n")
+        assert await copy.finish() == "COPY 1"
+    assert [notice.message for _, notice in session.notices] == notices[len(notices) - told :]

@@ -14,20 +14,20 @@ from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
 from tests.beside_writers import (
     ROWS,
+    TABLE,
     WIDEN,
     Gate,
     after_the_copy,
     described,
     indexes_agree,
     nothing_is_left,
-    play,
     stored,
     watched,
 )
-from tests.inprocess import failure, run, session_of
+from tests.fixtures import session_after
+from tests.inprocess import failure, run, run_each, session_of
 
 FAILING = {
     "unique, two new rows": (
@@ -57,13 +57,13 @@ FAILING = {
     ),
 }
 
+session = session_after(*TABLE)
+
 
 @pytest.mark.parametrize(("sql", "writes", "error"), FAILING.values(), ids=FAILING)
-@given_by(play)
 async def test_what_a_writer_makes_impossible_fails_and_leaves_nothing(
     node: Node,
     session: Session,
-    *,
     sql: str,
     writes: list[str],
     error: tuple[str, str, str],
@@ -72,17 +72,15 @@ async def test_what_a_writer_makes_impossible_fails_and_leaves_nothing(
     begun = watched(monkeypatch)
     other = session_of(node)
     async with after_the_copy(monkeypatch).beside(session, sql) as altering:
-        for statement in writes:
-            await run(other, statement)
+        await run_each(other, *writes)
     with pytest.raises(DatabaseError) as failed:
         await altering
     assert (failed.value.sqlstate, failed.value.message, failed.value.detail) == error
     await nothing_is_left(node, session, begun)
 
 
-@given_by(play)
 async def test_what_a_failure_leaves_is_removed_soon(
-    node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert node.instance is not None
     monkeypatch.setattr("shardforge.sql.catalog.purge.PAUSE_SECONDS", 0)
@@ -97,7 +95,6 @@ async def test_what_a_failure_leaves_is_removed_soon(
         await asyncio.sleep(0)
 
 
-@given_by(play)
 async def test_a_duplicate_that_the_conversion_makes_fails_before_anybody_waits(node: Node, session: Session) -> None:
     reader = session_of(node)
     await run(reader, "begin")
@@ -122,9 +119,8 @@ PHASES: dict[str, tuple[object, str, bool]] = {
 
 
 @pytest.mark.parametrize("phase", PHASES.values(), ids=PHASES)
-@given_by(play)
 async def test_cancelled_it_leaves_nothing(
-    node: Node, session: Session, *, phase: tuple[object, str, bool], monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, phase: tuple[object, str, bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun = watched(monkeypatch)
     owner, name, after = phase
@@ -146,7 +142,6 @@ async def test_cancelled_it_leaves_nothing(
     await nothing_is_left(node, session, begun)
 
 
-@given_by(play)
 async def test_cancelled_while_it_waits_for_a_writer_it_leaves_nothing(node: Node, session: Session) -> None:
     assert node.instance is not None
     writer = session_of(node)
@@ -172,7 +167,6 @@ async def waiting(node: Node, mode: TableLockMode) -> None:
 # ---- locks ---------------------------------------------------------------------------------------
 
 
-@given_by(play)
 async def test_it_waits_for_a_transaction_that_has_written(node: Node, session: Session) -> None:
     writer = session_of(node)
     await run(writer, "begin")
@@ -188,7 +182,6 @@ async def test_it_waits_for_a_transaction_that_has_written(node: Node, session: 
     await indexes_agree(node, session)
 
 
-@given_by(play)
 async def test_a_lock_timeout_ends_it(node: Node, session: Session) -> None:
     writer = session_of(node)
     await run(writer, "begin")
@@ -200,7 +193,6 @@ async def test_a_lock_timeout_ends_it(node: Node, session: Session) -> None:
     await nothing_is_left(node, session, [])
 
 
-@given_by(play)
 async def test_a_writer_that_wants_the_table_for_itself_is_a_deadlock(node: Node, session: Session) -> None:
     writer = session_of(node)
     await run(writer, "begin")
@@ -214,8 +206,7 @@ async def test_a_writer_that_wants_the_table_for_itself_is_a_deadlock(node: Node
     await indexes_agree(node, session)
 
 
-@given_by(play)
-async def test_other_ddl_waits_for_its_end(node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_other_ddl_waits_for_its_end(node: Node, session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     await run(session, "create table child (id int references t)")
     others = [
         "comment on table t is 'kept'",
@@ -237,9 +228,8 @@ async def test_other_ddl_waits_for_its_end(node: Node, session: Session, *, monk
     await indexes_agree(node, session)
 
 
-@given_by(play)
 async def test_a_view_that_came_meanwhile_is_seen(
-    node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun = watched(monkeypatch)
     async with after_the_copy(monkeypatch).beside(session, WIDEN) as altering:
@@ -250,7 +240,6 @@ async def test_a_view_that_came_meanwhile_is_seen(
     await nothing_is_left(node, session, begun)
 
 
-@given_by(play)
 async def test_a_snapshot_from_before_is_refused(node: Node, session: Session) -> None:
     reader = session_of(node)
     await run(session, "create table o (i int)")
@@ -272,12 +261,10 @@ async def test_a_snapshot_from_before_is_refused(node: Node, session: Session) -
         ([], "alter table t drop constraint t_pkey"),
     ],
 )
-@given_by(play)
 async def test_what_is_written_again_under_the_lock(
-    node: Node, session: Session, *, before: list[str], sql: str, monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, before: list[str], sql: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for statement in before:
-        await run(session, statement)
+    await run_each(session, *before)
     gate = after_the_copy(monkeypatch)
     async with gate.beside(session, sql) as altering:
         modes = Counter(held[2] for held in node.instance.catalog.locks.held())  # type: ignore[union-attr]

@@ -10,6 +10,7 @@ import pytest
 from shardforge.sql.bulk import choice, jobs
 from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.tables import alter_table
+from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, running_node, session_of
 
 TABLES = """
@@ -55,34 +56,30 @@ async def test_rows_that_workers_have_copied_are_checked(monkeypatch: pytest.Mon
         assert gathered
 
 
-async def test_a_new_expression_of_a_generated_column_is_tested() -> None:
+async def test_a_new_expression_of_a_generated_column_is_tested(session: Session) -> None:
     rules = {"CHECK (g < 3)": "23514", "UNIQUE (g) DEFERRABLE": "23505", "EXCLUDE (g WITH =)": "23P01"}
-    async with running_node() as node:
-        session = session_of(node)
-        for number, (rule, sqlstate) in enumerate(rules.items()):
-            await run(session, f"CREATE TABLE t{number} (a int, g int GENERATED ALWAYS AS (a) STORED, {rule})")
-            await run(session, f"INSERT INTO t{number} VALUES (1), (2)")
-            error = await failure(session, f"ALTER TABLE t{number} ALTER g SET EXPRESSION AS (a * 0 + 3)")
-            assert error.sqlstate == sqlstate, rule
+    for number, (rule, sqlstate) in enumerate(rules.items()):
+        await run(session, f"CREATE TABLE t{number} (a int, g int GENERATED ALWAYS AS (a) STORED, {rule})")
+        await run(session, f"INSERT INTO t{number} VALUES (1), (2)")
+        error = await failure(session, f"ALTER TABLE t{number} ALTER g SET EXPRESSION AS (a * 0 + 3)")
+        assert error.sqlstate == sqlstate, rule
 
 
-async def test_other_attributes_of_a_composite_type_are_tested() -> None:
+async def test_other_attributes_of_a_composite_type_are_tested(session: Session) -> None:
     rules = {
         "UNIQUE (p)": ("DROP ATTRIBUTE b", "23505"),
         "UNIQUE (p) DEFERRABLE": ("DROP ATTRIBUTE b", "23505"),
         "CHECK (p IS NOT NULL)": ("ADD ATTRIBUTE c int", "23514"),
     }
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TYPE pair AS (a int, b int)")
-        for rule, (change, sqlstate) in rules.items():
-            await run_script(session, f"CREATE TABLE t (p pair, {rule}); INSERT INTO t VALUES ('(1,1)'), ('(1,2)')")
-            assert (await failure(session, f"ALTER TYPE pair {change}")).sqlstate == sqlstate, rule
-            await run(session, "DROP TABLE t")
-        await run_script(
-            session,
-            """CREATE DOMAIN whole AS pair CHECK (VALUE IS NOT NULL);
-            CREATE TABLE t (p whole);
-            INSERT INTO t VALUES ('(1,1)')""",
-        )
-        assert (await failure(session, "ALTER TYPE pair ADD ATTRIBUTE c int")).sqlstate == "23514"
+    await run(session, "CREATE TYPE pair AS (a int, b int)")
+    for rule, (change, sqlstate) in rules.items():
+        await run_script(session, f"CREATE TABLE t (p pair, {rule}); INSERT INTO t VALUES ('(1,1)'), ('(1,2)')")
+        assert (await failure(session, f"ALTER TYPE pair {change}")).sqlstate == sqlstate, rule
+        await run(session, "DROP TABLE t")
+    await run_script(
+        session,
+        """CREATE DOMAIN whole AS pair CHECK (VALUE IS NOT NULL);
+        CREATE TABLE t (p whole);
+        INSERT INTO t VALUES ('(1,1)')""",
+    )
+    assert (await failure(session, "ALTER TYPE pair ADD ATTRIBUTE c int")).sqlstate == "23514"

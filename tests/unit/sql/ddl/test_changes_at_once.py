@@ -10,7 +10,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, session_of
 
 _INDEXES: Final = "SELECT indexname FROM pg_indexes WHERE tablename = 't' ORDER BY 1"
 
@@ -123,28 +123,25 @@ async def at_once(one: Session, other: Session, first: str, second: str) -> None
 
 
 @pytest.mark.parametrize("name", PAIRS)
-async def test_both_changes_are_there(name: str) -> None:
+async def test_both_changes_are_there(node: Node, name: str) -> None:
     first, second, query, expected = PAIRS[name]
-    async with running_node() as node:
-        one, other = await prepared(node)
-        await at_once(one, other, first, second)
-        found: list[Any] = await run(other, query)
-        assert found == expected
+    one, other = await prepared(node)
+    await at_once(one, other, first, second)
+    found: list[Any] = await run(other, query)
+    assert found == expected
 
 
 @pytest.mark.parametrize("name", GONE)
-async def test_what_another_drops_cannot_be_named(name: str) -> None:
+async def test_what_another_drops_cannot_be_named(node: Node, name: str) -> None:
     first, second, sqlstate = GONE[name]
-    async with running_node() as node:
-        one, other = await prepared(node)
-        with pytest.raises(DatabaseError) as caught:
-            await at_once(one, other, first, second)
-        assert caught.value.sqlstate == sqlstate
+    one, other = await prepared(node)
+    with pytest.raises(DatabaseError) as caught:
+        await at_once(one, other, first, second)
+    assert caught.value.sqlstate == sqlstate
 
 
-async def test_a_schema_that_another_fills_is_not_dropped() -> None:
-    async with running_node() as node:
-        one, other = await prepared(node)
-        with pytest.raises(DatabaseError) as caught:
-            await at_once(one, other, "CREATE TABLE s.made (a int)", "DROP SCHEMA s")
-        assert caught.value.sqlstate == "2BP01"
+async def test_a_schema_that_another_fills_is_not_dropped(node: Node) -> None:
+    one, other = await prepared(node)
+    with pytest.raises(DatabaseError) as caught:
+        await at_once(one, other, "CREATE TABLE s.made (a int)", "DROP SCHEMA s")
+    assert caught.value.sqlstate == "2BP01"

@@ -7,8 +7,9 @@ import struct
 import pytest
 
 from shardforge.errors import QueryError
+from shardforge.sql.session.session import Session
 from shardforge.sql.types.registry import receive_function, send_function
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import failure, run
 
 USERS = {
     "CREATE VIEW user_of_it AS SELECT (p).* FROM t": "view",
@@ -21,38 +22,32 @@ USERS = {
 }
 
 
-async def test_an_attribute_stays_while_a_definition_names_it() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TYPE pair AS (x int, y int)")
-        await run(session, "CREATE TABLE t (p pair)")
-        await run(session, "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
-        for statement, kind in USERS.items():
-            await run(session, "BEGIN")
-            await run(session, statement)
-            error = await failure(session, "ALTER TYPE pair DROP ATTRIBUTE x")
-            assert error.sqlstate == "0A000"
-            assert (f'{kind} "user_of_it"' if kind else 'attribute "x"') in error.message
-            await run(session, "ROLLBACK")
+async def test_an_attribute_stays_while_a_definition_names_it(session: Session) -> None:
+    await run(session, "CREATE TYPE pair AS (x int, y int)")
+    await run(session, "CREATE TABLE t (p pair)")
+    await run(session, "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
+    for statement, kind in USERS.items():
+        await run(session, "BEGIN")
+        await run(session, statement)
+        error = await failure(session, "ALTER TYPE pair DROP ATTRIBUTE x")
+        assert error.sqlstate == "0A000"
+        assert (f'{kind} "user_of_it"' if kind else 'attribute "x"') in error.message
+        await run(session, "ROLLBACK")
 
 
-async def test_a_value_that_is_older_than_a_change_of_its_type_is_not_stored() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TYPE pair AS (x int, y int)")
-        await run(session, "CREATE TABLE t (p pair)")
-        [(old,)] = await run(session, "SELECT (1, 2)::pair")
-        await run(session, "ALTER TYPE pair ADD ATTRIBUTE z int")
-        with pytest.raises(QueryError, match="does not have the fields of its type"):
-            await run(session, "INSERT INTO t VALUES ($1)", (old,))
+async def test_a_value_that_is_older_than_a_change_of_its_type_is_not_stored(session: Session) -> None:
+    await run(session, "CREATE TYPE pair AS (x int, y int)")
+    await run(session, "CREATE TABLE t (p pair)")
+    [(old,)] = await run(session, "SELECT (1, 2)::pair")
+    await run(session, "ALTER TYPE pair ADD ATTRIBUTE z int")
+    with pytest.raises(QueryError, match="does not have the fields of its type"):
+        await run(session, "INSERT INTO t VALUES ($1)", (old,))
 
 
-async def test_the_binary_form_names_the_domain_of_a_field() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE DOMAIN small AS int")
-        await run(session, "CREATE TYPE one AS (n small)")
-        [(value, oid, domain)] = await run(session, "SELECT ROW(7)::one, 'one'::regtype::oid, 'small'::regtype::oid")
-        data = send_function(oid, session.settings)(value)
-        assert data == struct.pack("!iIii", 1, domain, 4, 7)
-        assert receive_function(oid, session.settings)(data) == (7,)
+async def test_the_binary_form_names_the_domain_of_a_field(session: Session) -> None:
+    await run(session, "CREATE DOMAIN small AS int")
+    await run(session, "CREATE TYPE one AS (n small)")
+    [(value, oid, domain)] = await run(session, "SELECT ROW(7)::one, 'one'::regtype::oid, 'small'::regtype::oid")
+    data = send_function(oid, session.settings)(value)
+    assert data == struct.pack("!iIii", 1, domain, 4, 7)
+    assert receive_function(oid, session.settings)(data) == (7,)

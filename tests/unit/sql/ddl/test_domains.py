@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
+from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import failure, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import failure, run, session_of
 from tests.locks import until_blocked
 
-Scenario = Callable[[Session, Session], Awaitable[None]]
+
+@async_fixture
+async def one(node: Node) -> AsyncIterator[Session]:
+    one = session_of(node)
+    await run(one, "CREATE DOMAIN small AS int CHECK (value < 100)")
+    await run(one, "CREATE TABLE t (id int PRIMARY KEY, a small)")
+    async with asyncio.timeout(10):
+        yield one
 
 
-def play(scenario: Scenario) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            one, two = session_of(node), session_of(node)
-            await run(one, "CREATE DOMAIN small AS int CHECK (value < 100)")
-            await run(one, "CREATE TABLE t (id int PRIMARY KEY, a small)")
-            await asyncio.wait_for(scenario(one, two), 10)
-
-    asyncio.run(main())
-
-
-@given_by(play)
 async def test_a_new_rule_holds_for_statements_prepared_before(one: Session, two: Session) -> None:
     await run(two, "PREPARE p AS INSERT INTO t VALUES ($1, $2)")
     await run(two, "EXECUTE p(1, 50)")
@@ -32,7 +28,6 @@ async def test_a_new_rule_holds_for_statements_prepared_before(one: Session, two
     assert (await failure(two, "EXECUTE p(2, 70)")).constraint == "smaller"
 
 
-@given_by(play)
 async def test_a_new_rule_waits_for_writers_and_sees_their_rows(one: Session, two: Session) -> None:
     await run(two, "BEGIN")
     await run(two, "INSERT INTO t VALUES (1, 70)")
@@ -42,7 +37,6 @@ async def test_a_new_rule_waits_for_writers_and_sees_their_rows(one: Session, tw
     assert (await altering).sqlstate == "23514"
 
 
-@given_by(play)
 async def test_a_domain_is_not_dropped_under_a_table_that_is_being_made(one: Session, two: Session) -> None:
     await run(one, "CREATE DOMAIN other AS int")
     await run(two, "BEGIN")
@@ -53,8 +47,7 @@ async def test_a_domain_is_not_dropped_under_a_table_that_is_being_made(one: Ses
     assert (await dropping).sqlstate == "2BP01"
 
 
-@given_by(play)
-async def test_clients_are_told_the_domain_of_a_parameter(one: Session, two: Session) -> None:
+async def test_clients_are_told_the_domain_of_a_parameter(one: Session) -> None:
     """As PostgreSQL does: the first use tells the type, and a comparison is one of the types below."""
     [[domain, array]] = await run(one, "SELECT 'small'::regtype::oid::int, 'small[]'::regtype::oid::int")
 

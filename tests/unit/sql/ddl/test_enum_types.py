@@ -3,36 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
 from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import failure, run, run_text, running_node, session_of
-from tests.locks import until_blocked
+from tests.locks import begin_waiting
 
-Scenario = Callable[[Session, Session], Awaitable[None]]
 LABELS = "SELECT unnest(enum_range(NULL::mood))::text"
 
 
-def play(scenario: Scenario) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            one, two = session_of(node), session_of(node)
-            await run(one, "CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy')")
-            await run(one, "CREATE TABLE t (id int PRIMARY KEY, m mood)")
-            await asyncio.wait_for(scenario(one, two), 10)
-
-    asyncio.run(main())
-
-
-async def waiting(session: Session, sql: str) -> asyncio.Task[list[tuple[object, ...]]]:
-    task = asyncio.create_task(run(session, sql))
-    await until_blocked(session, task)
-    return task
+@async_fixture
+async def one(node: Node) -> AsyncIterator[Session]:
+    one = session_of(node)
+    await run(one, "CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy')")
+    await run(one, "CREATE TABLE t (id int PRIMARY KEY, m mood)")
+    async with asyncio.timeout(10):
+        yield one
 
 
 async def labels(session: Session) -> list[str]:
@@ -40,7 +31,6 @@ async def labels(session: Session) -> list[str]:
     return [row[0] or "" for row in rows]
 
 
-@given_by(play)
 async def test_a_rollback_leaves_nothing(one: Session, two: Session) -> None:
     await run(one, "BEGIN")
     await run(one, "CREATE TYPE other AS ENUM ('a')")
@@ -61,7 +51,6 @@ async def test_a_rollback_leaves_nothing(one: Session, two: Session) -> None:
     assert await labels(two) == ["sad", "newer", "ok", "happy"]
 
 
-@given_by(play)
 async def test_a_label_is_used_once_it_is_committed(one: Session, two: Session) -> None:
     await run(one, "BEGIN")
     await run(one, "COMMENT ON TYPE mood IS 'changed before'")
@@ -85,17 +74,16 @@ async def test_a_label_is_used_once_it_is_committed(one: Session, two: Session) 
     assert (await run_text(one, "SELECT m FROM t"))[0] == [["new"]]
 
 
-@given_by(play)
 async def test_changes_of_a_type_wait_for_each_other(one: Session, two: Session) -> None:
     await run(one, "BEGIN")
     await run(one, "ALTER TYPE mood ADD VALUE 'one'")
-    added = await waiting(two, "ALTER TYPE mood ADD VALUE 'two'")
+    added = await begin_waiting(two, "ALTER TYPE mood ADD VALUE 'two'")
     await run(one, "COMMIT")
     await added
     assert await labels(one) == ["sad", "ok", "happy", "one", "two"]
     await run(one, "BEGIN")
     await run(one, "CREATE TABLE u (m mood)")
-    dropped = await waiting(two, "DROP TYPE mood CASCADE")
+    dropped = await begin_waiting(two, "DROP TYPE mood CASCADE")
     await run(one, "INSERT INTO u VALUES ('two')")
     await run(one, "COMMIT")
     await dropped
@@ -103,13 +91,12 @@ async def test_changes_of_a_type_wait_for_each_other(one: Session, two: Session)
     await run(one, "CREATE TYPE mood AS ENUM ('a')")
     await run(one, "BEGIN")
     await run(one, "DROP TYPE mood")
-    created = await waiting(two, "CREATE TABLE v (m mood)")
+    created = await begin_waiting(two, "CREATE TABLE v (m mood)")
     await run(one, "COMMIT")
     with pytest.raises(Exception, match="does not exist"):
         await created
 
 
-@given_by(play)
 async def test_a_dependent_is_named_with_the_hint_of_postgresql(one: Session, two: Session) -> None:
     error = await failure(one, "DROP TYPE mood")
     assert (error.sqlstate, error.detail, error.hint) == (
@@ -129,7 +116,6 @@ async def test_a_dependent_is_named_with_the_hint_of_postgresql(one: Session, tw
     assert await run(one, "SELECT * FROM t") == [(1,)]
 
 
-@given_by(play)
 async def test_a_read_only_transaction_changes_no_type(one: Session, two: Session) -> None:
     for sql, tag in (
         ("CREATE TYPE other AS ENUM ('a')", "CREATE TYPE"),
@@ -147,7 +133,6 @@ async def test_a_read_only_transaction_changes_no_type(one: Session, two: Sessio
     assert await labels(two) == ["sad", "ok", "happy"]
 
 
-@given_by(play)
 async def test_a_view_refuses_what_would_change_its_text(one: Session, two: Session) -> None:
     await run(one, "CREATE VIEW v AS SELECT m, 'sad'::mood AS s FROM t WHERE m <> 'ok'")
     for sql in (
@@ -163,8 +148,7 @@ async def test_a_view_refuses_what_would_change_its_text(one: Session, two: Sess
     assert (await run_text(two, "SELECT * FROM public.v"))[0] == [["glad", "sad"]]
 
 
-@given_by(play)
-async def test_explain_and_errors_name_types_and_labels(one: Session, two: Session) -> None:
+async def test_explain_and_errors_name_types_and_labels(one: Session) -> None:
     rows = await run(one, "EXPLAIN SELECT * FROM t WHERE m = 'ok' AND m = ANY ('{sad,ok}')")
     shown = "\n".join(str(row[0]) for row in rows)
     assert "'ok'::mood" in shown
@@ -209,7 +193,7 @@ async def test_two_clusters_in_a_process_have_types_of_their_own() -> None:
             assert shown == [[label, last]]
 
 
-async def test_a_dropped_database_takes_its_types_along() -> None:
+async def test_a_dropped_database_takes_its_types_along(node: Node) -> None:
     async def main(node: Node) -> None:
         session = session_of(node)
         await run(session, "CREATE DATABASE other")
@@ -223,5 +207,4 @@ async def test_a_dropped_database_takes_its_types_along() -> None:
         inside = Session(node.instance, user="shardforge", database="other")
         assert (await failure(inside, "SELECT 'a'::mood")).sqlstate == "42704"
 
-    async with running_node() as node:
-        await main(node)
+    await main(node)

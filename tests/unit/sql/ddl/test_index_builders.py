@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
+from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
-from tests.inprocess import run, run_script, running_node, session_of
-from tests.locks import until_blocked
+from tests.inprocess import run, run_script, session_of
+from tests.locks import begin_waiting
 from tests.three_nodes import Three, on_three
 
 INDEXES = "SELECT indexname::text FROM pg_indexes WHERE tablename = 't' ORDER BY 1"
@@ -21,28 +22,25 @@ INDEXES = "SELECT indexname::text FROM pg_indexes WHERE tablename = 't' ORDER BY
         ("INSERT INTO t VALUES (1, 1)", "CREATE INDEX one ON t (a)"),
     ],
 )
-async def test_who_writes_and_builds_does_not_deadlock_with_another_builder(before: str, after: str) -> None:
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE t (a int, b int)")
-        await run(one, "BEGIN")
-        await run(one, before)
-        building = asyncio.create_task(run(other, "CREATE INDEX other ON t (b)"))
-        await until_blocked(other, building)
-        await run(one, after)
-        await run(one, "COMMIT")
-        await building
-        assert await run(one, INDEXES) == [("one",), ("other",)]
+async def test_who_writes_and_builds_does_not_deadlock_with_another_builder(
+    one: Session, other: Session, before: str, after: str
+) -> None:
+    await run(one, "CREATE TABLE t (a int, b int)")
+    await run(one, "BEGIN")
+    await run(one, before)
+    building = await begin_waiting(other, "CREATE INDEX other ON t (b)")
+    await run(one, after)
+    await run(one, "COMMIT")
+    await building
+    assert await run(one, INDEXES) == [("one",), ("other",)]
 
 
-async def test_an_index_is_built_beside_another_lock_in_share_mode() -> None:
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE t (a int, b int)")
-        await run_script(one, "BEGIN; LOCK t IN SHARE MODE")
-        await run_script(other, "SET lock_timeout = '5s'; CREATE INDEX other ON t (b)")
-        await run_script(one, "CREATE INDEX one ON t (a); COMMIT")
-        assert await run(one, INDEXES) == [("one",), ("other",)]
+async def test_an_index_is_built_beside_another_lock_in_share_mode(one: Session, other: Session) -> None:
+    await run(one, "CREATE TABLE t (a int, b int)")
+    await run_script(one, "BEGIN; LOCK t IN SHARE MODE")
+    await run_script(other, "SET lock_timeout = '5s'; CREATE INDEX other ON t (b)")
+    await run_script(one, "CREATE INDEX one ON t (a); COMMIT")
+    assert await run(one, INDEXES) == [("one",), ("other",)]
 
 
 @pytest.mark.slow

@@ -7,7 +7,9 @@ import asyncio
 import pytest
 
 from shardforge.errors import DatabaseError
-from tests.inprocess import run, running_node, session_of
+from shardforge.node import Node
+from shardforge.sql.session.session import Session
+from tests.inprocess import run, run_each, running_node, session_of
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 MADE = {
@@ -34,79 +36,66 @@ UNSEEN = (MADE["with many rows"], THEN["given a key"])
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_transaction_changes_tables_that_it_made(level: str) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE other (a int PRIMARY KEY)")
-            for made in MADE.values():
-                for then in THEN.values():
-                    if level != "READ COMMITTED" and (made, then) == UNSEEN:
-                        continue
-                    await run(session, f"BEGIN ISOLATION LEVEL {level}")
-                    await run(session, "SELECT count(*) FROM other")
-                    for sql in [*made, *then]:
-                        rows = await run(session, sql)
-                    assert rows in ([], [(2,)])
-                    await run(session, "COMMIT")
-                    await run(session, "DROP TABLE IF EXISTS u CASCADE")
-            await session.close()
-
-    asyncio.run(main())
-
-
-def test_an_index_made_later_does_not_change_what_a_snapshot_sees() -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session, other = session_of(node), session_of(node)
-            await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
-            await run(session, "INSERT INTO t VALUES (1, 'old'), (2, 'same')")
-            await run(session, "BEGIN ISOLATION LEVEL REPEATABLE READ")
-            await run(session, "SELECT a FROM t WHERE a = 2")
-            await run(other, "UPDATE t SET b = 'new' WHERE a = 1")
-            await run(other, "CREATE TABLE later (a int)")  # and the catalog has changed too
-            await run(session, "CREATE INDEX by_b ON t (b)")
-            assert await run(session, "SELECT a FROM t WHERE b = 'old'") == [(1,)]
-            assert await run(session, "SELECT a FROM t WHERE b = 'new'") == []
+async def test_a_transaction_changes_tables_that_it_made(session: Session, level: str) -> None:
+    await run(session, "CREATE TABLE other (a int PRIMARY KEY)")
+    for made in MADE.values():
+        for then in THEN.values():
+            if level != "READ COMMITTED" and (made, then) == UNSEEN:
+                continue
+            await run(session, f"BEGIN ISOLATION LEVEL {level}")
+            await run(session, "SELECT count(*) FROM other")
+            for sql in [*made, *then]:
+                rows = await run(session, sql)
+            assert rows in ([], [(2,)])
             await run(session, "COMMIT")
-            assert await run(other, "SELECT a FROM t WHERE b = 'new'") == [(1,)]
-            assert await run(other, "SELECT a FROM t WHERE b = 'old'") == []
-            plan = "\n".join(row[0] for row in await run(other, "EXPLAIN SELECT a FROM t WHERE b = 'new'"))
-            assert "by_b" in plan
-            await session.close()
-            await other.close()
+            await run(session, "DROP TABLE IF EXISTS u CASCADE")
+    await session.close()
 
-    asyncio.run(main())
+
+async def test_an_index_made_later_does_not_change_what_a_snapshot_sees(session: Session, other: Session) -> None:
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
+    await run(session, "INSERT INTO t VALUES (1, 'old'), (2, 'same')")
+    await run(session, "BEGIN ISOLATION LEVEL REPEATABLE READ")
+    await run(session, "SELECT a FROM t WHERE a = 2")
+    await run(other, "UPDATE t SET b = 'new' WHERE a = 1")
+    await run(other, "CREATE TABLE later (a int)")  # and the catalog has changed too
+    await run(session, "CREATE INDEX by_b ON t (b)")
+    assert await run(session, "SELECT a FROM t WHERE b = 'old'") == [(1,)]
+    assert await run(session, "SELECT a FROM t WHERE b = 'new'") == []
+    await run(session, "COMMIT")
+    assert await run(other, "SELECT a FROM t WHERE b = 'new'") == [(1,)]
+    assert await run(other, "SELECT a FROM t WHERE b = 'old'") == []
+    plan = "\n".join(row[0] for row in await run(other, "EXPLAIN SELECT a FROM t WHERE b = 'new'"))
+    assert "by_b" in plan
+    await session.close()
+    await other.close()
 
 
 @pytest.mark.parametrize("ends_first", [True, False])
-def test_a_partition_that_refers_to_rows_is_not_attached_while_they_are_deleted(ends_first: bool) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            ddl, other = session_of(node), session_of(node)
-            for sql in (
-                "CREATE TABLE p (a int PRIMARY KEY) PARTITION BY LIST (a)",
-                "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)",
-                "INSERT INTO p VALUES (1)",
-                "CREATE TABLE c (a int REFERENCES p) PARTITION BY LIST (a)",
-                "CREATE TABLE c1 (a int)",
-                "INSERT INTO c1 VALUES (1)",
-            ):
-                await run(ddl, sql)
-            attach, delete = "ALTER TABLE c ATTACH PARTITION c1 FOR VALUES IN (1)", "DELETE FROM p1"
-            first, second = ((other, delete), (ddl, attach)) if ends_first else ((ddl, attach), (other, delete))
-            await run(first[0], "BEGIN")
-            await run(*first)
-            waiting = asyncio.create_task(run(*second))
-            for _ in range(20):
-                await asyncio.sleep(0)
-            assert not waiting.done()
-            await run(first[0], "COMMIT")
-            with pytest.raises(DatabaseError) as caught:
-                await waiting
-            assert caught.value.sqlstate == "23503"
-
-    asyncio.run(main())
+async def test_a_partition_that_refers_to_rows_is_not_attached_while_they_are_deleted(ends_first: bool) -> None:
+    async with running_node() as node:
+        ddl, other = session_of(node), session_of(node)
+        for sql in (
+            "CREATE TABLE p (a int PRIMARY KEY) PARTITION BY LIST (a)",
+            "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)",
+            "INSERT INTO p VALUES (1)",
+            "CREATE TABLE c (a int REFERENCES p) PARTITION BY LIST (a)",
+            "CREATE TABLE c1 (a int)",
+            "INSERT INTO c1 VALUES (1)",
+        ):
+            await run(ddl, sql)
+        attach, delete = "ALTER TABLE c ATTACH PARTITION c1 FOR VALUES IN (1)", "DELETE FROM p1"
+        first, second = ((other, delete), (ddl, attach)) if ends_first else ((ddl, attach), (other, delete))
+        await run(first[0], "BEGIN")
+        await run(*first)
+        waiting = asyncio.create_task(run(*second))
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert not waiting.done()
+        await run(first[0], "COMMIT")
+        with pytest.raises(DatabaseError) as caught:
+            await waiting
+        assert caught.value.sqlstate == "23503"
 
 
 NEW_KEYS = {
@@ -127,28 +116,27 @@ async def sqlstate_of(session, statement: str) -> str:
 
 @pytest.mark.parametrize("level", LEVELS[:2])
 @pytest.mark.parametrize(("name", "rows"), [*[(name, 3) for name in NEW_KEYS], ("index", 2100)])
-async def test_unique_keys_hold_in_the_transaction_whose_ddl_has_written_them(level: str, name: str, rows: int) -> None:
+async def test_unique_keys_hold_in_the_transaction_whose_ddl_has_written_them(
+    session: Session, level: str, name: str, rows: int
+) -> None:
     column, ddl = NEW_KEYS[name]
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, f"CREATE TABLE t ({column}, b int)")
-        await run(session, f"INSERT INTO t SELECT generate_series(1, {rows})")
-        await run(session, f"BEGIN ISOLATION LEVEL {level}")
-        await run(session, ddl)
-        for double in ("INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (0), (1)", "UPDATE t SET a = 1 WHERE a = 2"):
-            assert await sqlstate_of(session, double) == "23505"
-        assert await run(session, "INSERT INTO t VALUES (0), (1) ON CONFLICT DO NOTHING RETURNING a") == [(0,)]
-        await run(session, "INSERT INTO t VALUES (2) ON CONFLICT (a) DO UPDATE SET b = 5")
-        await run(session, "DELETE FROM t WHERE a = 3")
-        await run(session, "COMMIT")
-        assert await run(session, "SELECT * FROM t WHERE a < 4 ORDER BY a") == [(0, None), (1, None), (2, 5)]
+    await run(session, f"CREATE TABLE t ({column}, b int)")
+    await run(session, f"INSERT INTO t SELECT generate_series(1, {rows})")
+    await run(session, f"BEGIN ISOLATION LEVEL {level}")
+    await run(session, ddl)
+    for double in ("INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (0), (1)", "UPDATE t SET a = 1 WHERE a = 2"):
+        assert await sqlstate_of(session, double) == "23505"
+    assert await run(session, "INSERT INTO t VALUES (0), (1) ON CONFLICT DO NOTHING RETURNING a") == [(0,)]
+    await run(session, "INSERT INTO t VALUES (2) ON CONFLICT (a) DO UPDATE SET b = 5")
+    await run(session, "DELETE FROM t WHERE a = 3")
+    await run(session, "COMMIT")
+    assert await run(session, "SELECT * FROM t WHERE a < 4 ORDER BY a") == [(0, None), (1, None), (2, 5)]
 
 
-async def test_a_table_that_another_has_truncated_asks_for_a_retry_also_after_own_ddl() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for statement in ("CREATE TABLE t (a int)", "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1"):
-            await run(session, statement)
-        await run(session_of(node), "TRUNCATE t")
-        await run(session, "ALTER TABLE t ADD b int")
-        assert await sqlstate_of(session, "SELECT a FROM t") == "40001"
+async def test_a_table_that_another_has_truncated_asks_for_a_retry_also_after_own_ddl(
+    node: Node, session: Session
+) -> None:
+    await run_each(session, "CREATE TABLE t (a int)", "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1")
+    await run(session_of(node), "TRUNCATE t")
+    await run(session, "ALTER TABLE t ADD b int")
+    assert await sqlstate_of(session, "SELECT a FROM t") == "40001"

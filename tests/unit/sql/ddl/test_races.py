@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from tests.inprocess import run, running_node, session_of
+from tests.peers import until
 
 STATEMENTS = {
     "CREATE TABLE IF NOT EXISTS n (b int)": "SELECT * FROM n",
@@ -24,8 +25,7 @@ async def test_the_outcome_of_who_takes_the_name_is_waited_for(statement: str, e
         await run(one, "CREATE TABLE n (a int)")
         await run(one, "INSERT INTO n VALUES (7)")
         creating = asyncio.ensure_future(run(other, statement))
-        while not one.coordinator.waits:  # noqa: ASYNC110 - another task's
-            await asyncio.sleep(0)
+        await until(lambda: one.coordinator.waits)
         await run(one, end)
         await creating
         found = await run(other, "SELECT count(*) FROM pg_class WHERE relname = 'n'")

@@ -10,11 +10,13 @@ from shardforge.node import Node
 from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.session.session import Session
 from shardforge.txn.coordinator import Isolation
-from tests.asynchronous import given_by
-from tests.beside_writers import described, indexes_agree, nothing_is_held, play, stored
+from tests.beside_writers import TABLE, described, indexes_agree, nothing_is_held, stored
+from tests.fixtures import session_after
 from tests.inprocess import failure, run, session_of
 
 EVERY = ("reindex index t_n", "reindex table t", "reindex index concurrently t_n", "reindex table concurrently t")
+
+session = session_after(*TABLE)
 
 
 async def spoil(node: Node, session: Session, name: str) -> None:
@@ -31,8 +33,7 @@ async def spoil(node: Node, session: Session, name: str) -> None:
 
 
 @pytest.mark.parametrize("sql", [*EVERY, "reindex schema public", "reindex (verbose) database"])
-@given_by(play)
-async def test_a_wrong_index_is_right_afterwards(node: Node, session: Session, *, sql: str) -> None:
+async def test_a_wrong_index_is_right_afterwards(node: Node, session: Session, sql: str) -> None:
     await spoil(node, session, "t_n")
     with pytest.raises(AssertionError):
         await indexes_agree(node, session)
@@ -49,8 +50,7 @@ async def test_a_wrong_index_is_right_afterwards(node: Node, session: Session, *
 
 
 @pytest.mark.parametrize("sql", EVERY[:3])
-@given_by(play)
-async def test_an_index_that_is_not_valid_becomes_valid(node: Node, session: Session, *, sql: str) -> None:
+async def test_an_index_that_is_not_valid_becomes_valid(node: Node, session: Session, sql: str) -> None:
     valid = "select indisvalid from pg_index where indexrelid = 't_code'::regclass"
     await run(session, "alter table t add code int default 1")
     await failure(session, "create unique index concurrently t_code on t (code)")
@@ -65,7 +65,6 @@ async def test_an_index_that_is_not_valid_becomes_valid(node: Node, session: Ses
     await indexes_agree(node, session)
 
 
-@given_by(play)
 async def test_writers_go_on_beside_it(node: Node, session: Session) -> None:
     over = asyncio.Event()
 
@@ -87,8 +86,7 @@ async def test_writers_go_on_beside_it(node: Node, session: Session) -> None:
 
 
 @pytest.mark.parametrize("sql", EVERY[:3])
-@given_by(play)
-async def test_a_snapshot_from_before_reads_the_same(node: Node, session: Session, *, sql: str) -> None:
+async def test_a_snapshot_from_before_reads_the_same(node: Node, session: Session, sql: str) -> None:
     await run(session, "create table other ()")
     reader = session_of(node)
     await run(reader, "begin isolation level repeatable read")
@@ -100,7 +98,6 @@ async def test_a_snapshot_from_before_reads_the_same(node: Node, session: Sessio
     assert await run(reader, "select id from t where n = 7") == []
 
 
-@given_by(play)
 async def test_a_rollback_leaves_the_old_entries(node: Node, session: Session) -> None:
     await run(session, "begin")
     await run(session, "reindex index t_n")
@@ -111,8 +108,7 @@ async def test_a_rollback_leaves_the_old_entries(node: Node, session: Session) -
     await indexes_agree(node, session)
 
 
-@given_by(play)
-async def test_what_needs_several_transactions_is_refused_in_a_block(node: Node, session: Session) -> None:
+async def test_what_needs_several_transactions_is_refused_in_a_block(session: Session) -> None:
     for sql, word in (
         ("reindex index concurrently t_n", "REINDEX CONCURRENTLY"),
         ("reindex schema public", "REINDEX SCHEMA"),
@@ -124,8 +120,7 @@ async def test_what_needs_several_transactions_is_refused_in_a_block(node: Node,
         await run(session, "rollback")
 
 
-@given_by(play)
-async def test_what_it_does_not_know_is_told(node: Node, session: Session) -> None:
+async def test_what_it_does_not_know_is_told(session: Session) -> None:
     for sql, sqlstate, message in (
         ("reindex index t", "42809", '"t" is not an index'),
         ("reindex table t_n", "42809", '"t_n" is not a table or materialized view'),
@@ -137,8 +132,7 @@ async def test_what_it_does_not_know_is_told(node: Node, session: Session) -> No
         assert (error.sqlstate, error.message) == (sqlstate, message)
 
 
-@given_by(play)
-async def test_only_owners_build_indexes(node: Node, session: Session) -> None:
+async def test_only_owners_build_indexes(session: Session) -> None:
     await run(session, "create role someone login")
     await run(session, "set role someone")
     for sql in (*EVERY, "create index on t (s)", "create index concurrently on t (s)"):

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from shardforge.errors import DatabaseError
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import failure, run, run_each, running_node, session_of
+from tests.locks import begin_waiting
 from tests.peers import until
-from tests.unit.sql.ddl.test_waiting import each_of, waiting
 
 SCHEMA = (
     "CREATE TABLE old_sale (shop int, year int)",  # older than its table, so it has the lower oid
@@ -33,7 +33,7 @@ DETACH = "ALTER TABLE shop DETACH PARTITION south CONCURRENTLY"
 async def sessions(count=2):
     async with running_node() as node:
         made = [session_of(node) for _ in range(count)]
-        await each_of(made[0], *SCHEMA)
+        await run_each(made[0], *SCHEMA)
         yield made
 
 
@@ -49,7 +49,7 @@ async def until_behind(session, holder, task):
 @pytest.mark.parametrize(("change", "left"), [("DELETE FROM north", []), ("UPDATE north SET id = 2", [(2,)])])
 async def test_an_action_that_begins_at_a_partition_is_not_lost_to_ddl_on_the_referring_table(ddl, change, left):
     async with sessions() as (writer, changing):
-        await each_of(writer, "BEGIN", change)
+        await run_each(writer, "BEGIN", change)
         task = asyncio.create_task(run(changing, ddl))
         await until_behind(changing, writer, task)
         await run(writer, "COMMIT")
@@ -67,8 +67,8 @@ async def test_an_action_that_begins_at_a_partition_is_not_lost_to_ddl_on_the_re
 )
 async def test_the_check_of_a_foreign_key_passes_ddl_that_only_keeps_writers_out(ddl, change):
     async with sessions() as (changing, writer):
-        await each_of(changing, "BEGIN", ddl)
-        await each_of(writer, "SET lock_timeout = 1", change)
+        await run_each(changing, "BEGIN", ddl)
+        await run_each(writer, "SET lock_timeout = 1", change)
 
 
 @pytest.mark.parametrize(
@@ -86,48 +86,46 @@ async def test_the_check_of_a_foreign_key_passes_ddl_that_only_keeps_writers_out
 )
 async def test_the_order_in_which_tables_were_made_causes_no_deadlock(first, other, then):
     async with sessions() as (holder, waiter):
-        await each_of(holder, "BEGIN", first)
-        task = await waiting(waiter, other)
-        await each_of(holder, then, "COMMIT")
+        await run_each(holder, "BEGIN", first)
+        task = await begin_waiting(waiter, other)
+        await run_each(holder, then, "COMMIT")
         await task
 
 
 async def test_a_statement_gives_an_awaited_lock_back_when_it_has_to_wait_for_another():
     async with sessions(3) as (holder, reader, changing):
-        await each_of(holder, "BEGIN", "LOCK north")
-        reading = await waiting(reader, "SELECT count(*) FROM shop")
-        change = await waiting(changing, "ALTER TABLE shop ADD note text")
+        await run_each(holder, "BEGIN", "LOCK north")
+        reading = await begin_waiting(reader, "SELECT count(*) FROM shop")
+        change = await begin_waiting(changing, "ALTER TABLE shop ADD note text")
         await run(holder, "COMMIT")
         assert await asyncio.gather(reading, change) == [[(2,)], []]
 
 
 async def test_a_concurrent_detach_does_not_deadlock_with_a_writer_of_two_referring_partitions():
     async with sessions(3) as (older, changing, writer):
-        await each_of(older, "BEGIN", "SELECT FROM shop")
-        change = await waiting(changing, DETACH)
-        await each_of(writer, "BEGIN", "INSERT INTO sale VALUES (1, 2)")
+        await run_each(older, "BEGIN", "SELECT FROM shop")
+        change = await begin_waiting(changing, DETACH)
+        await run_each(writer, "BEGIN", "INSERT INTO sale VALUES (1, 2)")
         await run(older, "COMMIT")
         await until_behind(changing, writer, change)
-        await each_of(writer, "INSERT INTO sale VALUES (1, 1)", "COMMIT")
+        await run_each(writer, "INSERT INTO sale VALUES (1, 1)", "COMMIT")
         await change
 
 
 async def test_rows_do_not_vanish_from_a_snapshot_when_their_partition_is_detached():
     async with sessions(5) as (older, changing, reader, elsewhere, committed):
-        await each_of(older, "BEGIN", "LOCK ONLY shop IN ACCESS SHARE MODE")
-        change = await waiting(changing, DETACH)
-        await each_of(committed, "BEGIN", "SELECT FROM shop")
+        await run_each(older, "BEGIN", "LOCK ONLY shop IN ACCESS SHARE MODE")
+        change = await begin_waiting(changing, DETACH)
+        await run_each(committed, "BEGIN", "SELECT FROM shop")
         await run(older, "COMMIT")
         await until_behind(changing, committed, change)
-        await each_of(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM shop")
-        await each_of(elsewhere, "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM shop WHERE id = 1")
-        await each_of(older, "BEGIN", "SELECT FROM shop")
+        await run_each(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM shop")
+        await run_each(elsewhere, "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM shop WHERE id = 1")
+        await run_each(older, "BEGIN", "SELECT FROM shop")
         await run(committed, "COMMIT")
         await until_behind(changing, reader, change)
         assert await run(reader, "SELECT id FROM south") == [(11,)]
-        with pytest.raises(DatabaseError) as caught:
-            await run(reader, "SELECT FROM shop")
-        assert caught.value.sqlstate == "40001"
+        assert (await failure(reader, "SELECT FROM shop")).sqlstate == "40001"
         for session in (elsewhere, older):
             assert await run(session, "SELECT id FROM shop") == [(1,)]
             await run(session, "COMMIT")
@@ -137,7 +135,7 @@ async def test_rows_do_not_vanish_from_a_snapshot_when_their_partition_is_detach
 async def test_a_row_in_the_way_of_a_new_partition_is_reported_with_the_table_that_holds_it():
     async with sessions(1) as (session,):
         await run(session, "CREATE TABLE rest PARTITION OF sale DEFAULT PARTITION BY LIST (shop)")
-        await each_of(session, "CREATE TABLE leaf PARTITION OF rest DEFAULT", "INSERT INTO sale VALUES (1, 3)")
+        await run_each(session, "CREATE TABLE leaf PARTITION OF rest DEFAULT", "INSERT INTO sale VALUES (1, 3)")
         with pytest.raises(DatabaseError, match='default partition "leaf" would be violated'):
             await run(session, "ALTER TABLE sale ATTACH PARTITION next_sale FOR VALUES IN (3)")
 
@@ -145,9 +143,9 @@ async def test_a_row_in_the_way_of_a_new_partition_is_reported_with_the_table_th
 @pytest.mark.parametrize("around", [("BEGIN", "COMMIT"), ("SELECT", "SELECT")], ids=["in a block", "alone"])
 async def test_a_referenced_row_stays_locked_when_its_partition_is_rewritten(around):
     async with sessions() as (writer, changing):
-        await each_of(writer, "BEGIN", "INSERT INTO clerk VALUES (8, 11)")
+        await run_each(writer, "BEGIN", "INSERT INTO clerk VALUES (8, 11)")
         rewrite = "ALTER TABLE south SET (shard_key = 'id')"
-        task = asyncio.create_task(each_of(changing, around[0], rewrite, around[1], "DELETE FROM south"))
+        task = asyncio.create_task(run_each(changing, around[0], rewrite, around[1], "DELETE FROM south"))
         await until_behind(changing, writer, task)
         await run(writer, "COMMIT")
         await task
@@ -156,22 +154,22 @@ async def test_a_referenced_row_stays_locked_when_its_partition_is_rewritten(aro
 
 async def test_the_drop_of_a_partition_does_not_hold_it_while_it_waits_for_its_table():
     async with sessions() as (writer, dropping):
-        await each_of(writer, "BEGIN", "INSERT INTO sale VALUES (1, 2)")
-        drop = await waiting(dropping, "DROP TABLE old_sale")
-        await each_of(writer, "SELECT FROM sale", "COMMIT")
+        await run_each(writer, "BEGIN", "INSERT INTO sale VALUES (1, 2)")
+        drop = await begin_waiting(dropping, "DROP TABLE old_sale")
+        await run_each(writer, "SELECT FROM sale", "COMMIT")
         await drop
 
 
 async def test_the_drop_of_a_child_does_not_wait_for_writers_of_its_parent():
     async with sessions() as (writer, dropping):
-        await each_of(writer, "CREATE TABLE heir () INHERITS (west)", "INSERT INTO heir VALUES (2)", "TABLE west")
-        await each_of(writer, "BEGIN", "INSERT INTO west VALUES (1)")
-        await each_of(dropping, "SET lock_timeout = 1", "DROP TABLE heir")
+        await run_each(writer, "CREATE TABLE heir () INHERITS (west)", "INSERT INTO heir VALUES (2)", "TABLE west")
+        await run_each(writer, "BEGIN", "INSERT INTO west VALUES (1)")
+        await run_each(dropping, "SET lock_timeout = 1", "DROP TABLE heir")
         assert await run(writer, "TABLE west") == [(1,)]
 
 
 async def test_detach_does_not_wait_for_a_reader_of_another_partition():
     async with sessions() as (reader, changing):
-        await each_of(reader, "BEGIN", "TABLE north")
-        await each_of(changing, "SET lock_timeout = 1", "ALTER TABLE shop DETACH PARTITION south")
+        await run_each(reader, "BEGIN", "TABLE north")
+        await run_each(changing, "SET lock_timeout = 1", "ALTER TABLE shop DETACH PARTITION south")
         assert await run(reader, "SELECT id FROM shop ORDER BY id") == [(1,)]

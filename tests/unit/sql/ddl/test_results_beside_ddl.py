@@ -7,7 +7,6 @@ import asyncio
 import psycopg
 import pytest
 
-from tests.pairs import pair
 from tests.peers import until
 
 
@@ -40,20 +39,19 @@ async def copied(client):
 
 @pytest.mark.parametrize("at_leader", [True, False])
 @pytest.mark.parametrize("read", [simple, extended, binary, in_a_function, by_a_cursor, copied])
-async def test_it_has_the_new_column(read, at_leader):
-    async with pair() as both:
-        altering = await both.connect_to_leader()
-        await altering.execute("""
-            CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1);
-            CREATE FUNCTION first_row() RETURNS int[] LANGUAGE plpgsql AS
-                'DECLARE r record; BEGIN SELECT * INTO r FROM t; RETURN ARRAY[r.id, r.n]; END'""")
-        port = both.node.address[1] if at_leader else both.port
-        address = f"host=127.0.0.1 port={port} user=shardforge dbname=shardforge"
-        async with await psycopg.AsyncConnection.connect(address, autocommit=True) as client:
-            await client.execute("SELECT FROM t")
-            await altering.execute("BEGIN; ALTER TABLE t ADD n int DEFAULT 7")
-            reading = asyncio.create_task(read(client))
-            await until(lambda: both.somebody_waits() or reading.done())
-            await altering.execute("COMMIT")
-            assert await reading == [(1, 7)]
-            assert await simple(client) == [(1, 7)]
+async def test_it_has_the_new_column(both, read, at_leader):
+    altering = await both.connect_to_leader()
+    await altering.execute("""
+        CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1);
+        CREATE FUNCTION first_row() RETURNS int[] LANGUAGE plpgsql AS
+            'DECLARE r record; BEGIN SELECT * INTO r FROM t; RETURN ARRAY[r.id, r.n]; END'""")
+    port = both.node.address[1] if at_leader else both.port
+    address = f"host=127.0.0.1 port={port} user=shardforge dbname=shardforge"
+    async with await psycopg.AsyncConnection.connect(address, autocommit=True) as client:
+        await client.execute("SELECT FROM t")
+        await altering.execute("BEGIN; ALTER TABLE t ADD n int DEFAULT 7")
+        reading = asyncio.create_task(read(client))
+        await until(lambda: both.somebody_waits() or reading.done())
+        await altering.execute("COMMIT")
+        assert await reading == [(1, 7)]
+        assert await simple(client) == [(1, 7)]

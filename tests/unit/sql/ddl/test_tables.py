@@ -6,16 +6,18 @@ import pytest
 from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import Sequence, Table
-from tests.asynchronous import given_by
-from tests.ddl_bench import Bench, on_bench
-from tests.inprocess import failure, run, run_script, running_node, session_of
+from shardforge.sql.session.session import Session
+from tests.asynchronous import async_fixture
+from tests.ddl_bench import Bench, fresh_bench
+from tests.inprocess import failure, run, run_script
+
+bench = async_fixture(fresh_bench)
 
 
 def table_of(bench: Bench, name: str) -> Table:
     return bench.catalog.table(None, name, bench.search_path)
 
 
-@given_by(on_bench)
 async def test_a_table_has_its_columns_keys_and_sequence(bench: Bench):
     assert (
         await bench.run("CREATE TABLE t (a int PRIMARY KEY, b varchar(10) NOT NULL UNIQUE, c serial, d numeric(10,2))")
@@ -40,7 +42,6 @@ async def test_a_table_has_its_columns_keys_and_sequence(bench: Bench):
     assert table.layouts == (((1, 23), (2, 1043), (3, 23), (4, 1700)),)
 
 
-@given_by(on_bench)
 async def test_a_table_without_primary_key_has_a_hidden_row_number(bench: Bench):
     await bench.run("CREATE TABLE t (a int)")
     table = table_of(bench, "t")
@@ -49,7 +50,6 @@ async def test_a_table_without_primary_key_has_a_hidden_row_number(bench: Bench)
     assert table.indexes[0].name == ""
 
 
-@given_by(on_bench)
 async def test_a_shard_key_places_rows_and_must_be_in_the_primary_key(bench: Bench):
     await bench.run("CREATE TABLE o (w int, id int, PRIMARY KEY (w, id)) WITH (shard_key = 'w', fillfactor = 90)")
     table = table_of(bench, "o")
@@ -168,7 +168,6 @@ ERRORS = [
 ]
 
 
-@given_by(on_bench)
 async def test_errors_are_postgresql_s(bench: Bench):
     await bench.run("CREATE TABLE t (a int PRIMARY KEY, b int, s serial); CREATE TABLE c (t int REFERENCES t)")
     for text, sqlstate, message, detail in ERRORS:
@@ -188,7 +187,6 @@ NOTICES = [
 ]
 
 
-@given_by(on_bench)
 async def test_notices_are_postgresql_s(bench: Bench):
     await bench.run("CREATE TABLE t (a int PRIMARY KEY); CREATE TABLE c (t int REFERENCES t)")
     for text, notice in NOTICES:
@@ -198,7 +196,6 @@ async def test_notices_are_postgresql_s(bench: Bench):
     assert table_of(bench, "c").foreign_keys == ()
 
 
-@given_by(on_bench)
 async def test_a_rollback_undoes_ddl_and_another_session_never_saw_it(bench: Bench):
     other = Bench(bench.store, session_id=8)
     await bench.begin()
@@ -211,7 +208,6 @@ async def test_a_rollback_undoes_ddl_and_another_session_never_saw_it(bench: Ben
     assert bench.store.refresh(other.catalog).relation(None, "t", ("public",)) is not None
 
 
-@given_by(on_bench)
 async def test_temporary_tables_hide_others_and_belong_to_their_session(bench: Bench):
     other = Bench(bench.store, session_id=8)
     await bench.run("CREATE TABLE t (a int); CREATE TEMP TABLE t (b int)")
@@ -221,7 +217,6 @@ async def test_temporary_tables_hide_others_and_belong_to_their_session(bench: B
     assert bench.catalog.relation("pg_temp", "t", bench.search_path) == table_of(bench, "t")
 
 
-@given_by(on_bench)
 async def test_dropped_columns_keep_their_number_and_rename_reaches_the_descriptor(bench: Bench):
     await bench.run("CREATE TABLE t (a int, b int, c int)")
     await bench.run("ALTER TABLE t DROP COLUMN b, ADD COLUMN d int")
@@ -233,7 +228,6 @@ async def test_dropped_columns_keep_their_number_and_rename_reaches_the_descript
     assert [column_id for column_id, _ in table.layouts[-1]] == [1, 3, 4, 2000]
 
 
-@given_by(on_bench)
 async def test_identity_sequences_are_part_of_their_column(bench: Bench):
     await bench.run("CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY (START 5))")
     assert (await bench.fails("DROP SEQUENCE t_a_seq"))[:2] == (
@@ -244,7 +238,6 @@ async def test_identity_sequences_are_part_of_their_column(bench: Bench):
     assert bench.catalog.relation(None, "t_a_seq", ("public",)) is None
 
 
-@given_by(on_bench)
 async def test_like_copies_what_is_asked_for(bench: Bench):
     await bench.run("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE, c serial); CREATE INDEX ON t (c DESC)")
     await bench.run("CREATE TABLE bare (LIKE t); CREATE TABLE full_copy (LIKE t INCLUDING ALL)")
@@ -258,7 +251,6 @@ async def test_like_copies_what_is_asked_for(bench: Bench):
     assert copy.columns[2].default == table_of(bench, "t").columns[2].default
 
 
-@given_by(on_bench)
 async def test_the_catalog_is_there_again_after_a_restart(bench: Bench):
     await bench.run("CREATE SCHEMA s; CREATE TABLE s.t (a int PRIMARY KEY); CREATE ROLE bob PASSWORD 'x'")
     reopened = await type(bench.store).open(bench.base, {})
@@ -273,38 +265,33 @@ async def test_the_catalog_is_there_again_after_a_restart(bench: Bench):
 
 
 @pytest.mark.parametrize("name", ["A b", 'q"uote', "select", "é"])
-@given_by(on_bench)
-async def test_names_that_need_quotes(bench: Bench, *, name: str):
+async def test_names_that_need_quotes(bench: Bench, name: str):
     quoted = name.replace('"', '""')
     await bench.run(f'CREATE TABLE "{quoted}" ("{quoted}" int PRIMARY KEY)')
     assert table_of(bench, name).columns[0].name == name
     await bench.run(f'DROP TABLE "{quoted}"')
 
 
-async def test_no_table_gets_a_column_whose_values_cannot_be_stored() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, "CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v AS SELECT NULL::_oidvector AS lists")
-        refused = {
-            "ALTER TABLE t ADD lists _int2vector": "int2vector[]",
-            "ALTER TABLE t ALTER a TYPE _int2vector USING NULL": "int2vector[]",
-            "CREATE TABLE u (lists _oidvector)": "oidvector[]",
-            "CREATE TABLE u AS TABLE v": "oidvector[]",
-            "CREATE TABLE u (LIKE v)": "oidvector[]",
-            "CREATE TABLE u (whole v)": "oidvector[]",
-        }
-        for statement, name in refused.items():
-            error = await failure(session, statement)
-            assert (error.sqlstate, error.message) == ("0A000", f"a column of type {name} is not supported")
-        assert await run(session, "TABLE t") == [(1,)]
+async def test_no_table_gets_a_column_whose_values_cannot_be_stored(session: Session) -> None:
+    await run_script(session, "CREATE TABLE t AS SELECT 1 AS a; CREATE VIEW v AS SELECT NULL::_oidvector AS lists")
+    refused = {
+        "ALTER TABLE t ADD lists _int2vector": "int2vector[]",
+        "ALTER TABLE t ALTER a TYPE _int2vector USING NULL": "int2vector[]",
+        "CREATE TABLE u (lists _oidvector)": "oidvector[]",
+        "CREATE TABLE u AS TABLE v": "oidvector[]",
+        "CREATE TABLE u (LIKE v)": "oidvector[]",
+        "CREATE TABLE u (whole v)": "oidvector[]",
+    }
+    for statement, name in refused.items():
+        error = await failure(session, statement)
+        assert (error.sqlstate, error.message) == ("0A000", f"a column of type {name} is not supported")
+    assert await run(session, "TABLE t") == [(1,)]
 
 
-async def test_a_foreign_key_is_altered_at_the_partitioned_table_only() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE target (id int PRIMARY KEY)")
-        await run(session, "CREATE TABLE whole (id int CONSTRAINT k REFERENCES target) PARTITION BY LIST (id)")
-        await run(session, "CREATE TABLE part PARTITION OF whole DEFAULT")
-        assert (await failure(session, "ALTER TABLE part ALTER CONSTRAINT k DEFERRABLE")).sqlstate == "42P16"
-        await run(session, "ALTER TABLE whole ALTER CONSTRAINT k DEFERRABLE")
-        assert await run(session, "SELECT condeferrable FROM pg_constraint WHERE conname = 'k'") == [(True,), (True,)]
+async def test_a_foreign_key_is_altered_at_the_partitioned_table_only(session: Session) -> None:
+    await run(session, "CREATE TABLE target (id int PRIMARY KEY)")
+    await run(session, "CREATE TABLE whole (id int CONSTRAINT k REFERENCES target) PARTITION BY LIST (id)")
+    await run(session, "CREATE TABLE part PARTITION OF whole DEFAULT")
+    assert (await failure(session, "ALTER TABLE part ALTER CONSTRAINT k DEFERRABLE")).sqlstate == "42P16"
+    await run(session, "ALTER TABLE whole ALTER CONSTRAINT k DEFERRABLE")
+    assert await run(session, "SELECT condeferrable FROM pg_constraint WHERE conname = 'k'") == [(True,), (True,)]

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.inprocess import run, running_node, session_of
-from tests.locks import until_blocked
+from tests.inprocess import run, run_each, running_node, session_of
+from tests.locks import begin_waiting
 from tests.peers import until
 
 SCHEMA = (
@@ -26,19 +25,8 @@ COUNTED = "SELECT reltuples FROM pg_class WHERE relname IN ('one', 'two') ORDER 
 async def sessions(count=3):
     async with running_node() as node:
         made = [session_of(node) for _ in range(count)]
-        await each_of(made[0], *SCHEMA)
+        await run_each(made[0], *SCHEMA)
         yield made
-
-
-async def each_of(session, *statements):
-    for statement in statements:
-        await run(session, statement)
-
-
-async def waiting(session, statement):
-    task = asyncio.create_task(run(session, statement))
-    await until_blocked(session, task)
-    return task
 
 
 def warnings(session):
@@ -62,8 +50,8 @@ async def test_no_writer_ever_waits_behind_a_concurrent_command(statement, use):
     """One transaction is always open, so that every step of the command has one to wait for."""
     async with sessions(4) as (older, changing, newer, writer):
         await run(writer, "SET lock_timeout = 1")
-        await each_of(older, "BEGIN", use)
-        change = await waiting(changing, statement)
+        await run_each(older, "BEGIN", use)
+        change = await begin_waiting(changing, statement)
 
         def is_awaited(session):
             waiter = changing.lock_owner.waiting_for
@@ -71,7 +59,7 @@ async def test_no_writer_ever_waits_behind_a_concurrent_command(statement, use):
 
         while not change.done():
             await run(writer, WRITER)
-            await each_of(newer, "BEGIN", "LOCK TABLE whole IN ROW EXCLUSIVE MODE")
+            await run_each(newer, "BEGIN", "LOCK TABLE whole IN ROW EXCLUSIVE MODE")
             await run(older, "COMMIT")
             older, newer = newer, older
             await until(lambda open_one=older: change.done() or is_awaited(open_one))
@@ -91,13 +79,13 @@ async def test_no_writer_ever_waits_behind_a_concurrent_command(statement, use):
 )
 async def test_a_command_that_only_notes_something_runs_beside_open_writers(statement):
     async with sessions() as (older, changing, newer):
-        await each_of(changing, "CREATE TABLE three (k int CONSTRAINT positive CHECK (k > 0))", "SET lock_timeout = 1")
+        await run_each(changing, "CREATE TABLE three (k int CONSTRAINT positive CHECK (k > 0))", "SET lock_timeout = 1")
         await run(changing, "ALTER TABLE whole ADD CONSTRAINT positive CHECK (k > 0) NOT VALID")
-        await each_of(older, "BEGIN", WRITER)
-        await each_of(changing, "BEGIN", statement)
-        await each_of(newer, "SET lock_timeout = 1", WRITER)
+        await run_each(older, "BEGIN", WRITER)
+        await run_each(changing, "BEGIN", statement)
+        await run_each(newer, "SET lock_timeout = 1", WRITER)
         await run(changing, "COMMIT")
-        await each_of(older, WRITER, "COMMIT")
+        await run_each(older, WRITER, "COMMIT")
         assert await run(newer, "SELECT count(*) FROM whole") == [(6,)]
 
 
@@ -111,7 +99,7 @@ async def test_analyze_counts_the_partitions_too():
 
 async def test_analyze_skips_locked_tables_when_it_is_told_to():
     async with sessions() as (holder, session, _):
-        await each_of(holder, "BEGIN", "LOCK one IN SHARE MODE")
+        await run_each(holder, "BEGIN", "LOCK one IN SHARE MODE")
         await run(session, "ANALYZE (SKIP_LOCKED) one, two")
         assert warnings(session) == ['skipping analyze of "one" --- lock not available']
         assert await run(session, COUNTED) == [(-1,), (2,)]
@@ -123,8 +111,8 @@ async def test_analyze_skips_locked_tables_when_it_is_told_to():
 )
 async def test_analyze_passes_a_table_that_is_dropped_meanwhile(statement, told):
     async with sessions() as (dropping, session, _):
-        await each_of(dropping, "CREATE TABLE apart ()", "BEGIN", "DROP TABLE apart")
-        analysis = await waiting(session, statement)
+        await run_each(dropping, "CREATE TABLE apart ()", "BEGIN", "DROP TABLE apart")
+        analysis = await begin_waiting(session, statement)
         await run(dropping, "COMMIT")
         await analysis
         assert warnings(session) == told
@@ -133,7 +121,7 @@ async def test_analyze_passes_a_table_that_is_dropped_meanwhile(statement, told)
 @pytest.mark.parametrize("word", ["vacuum", "analyze"])
 async def test_tables_of_others_are_skipped_with_a_warning(word):
     async with sessions() as (session, *_):
-        await each_of(session, "CREATE ROLE guest", "SET ROLE guest", f"{word} one")
+        await run_each(session, "CREATE ROLE guest", "SET ROLE guest", f"{word} one")
         assert warnings(session) == [f'skipping "one" --- only table or database owner can {word} it']
 
 
@@ -146,9 +134,9 @@ async def test_a_partitioned_table_can_be_clustered_and_no_index_is_marked():
 @pytest.mark.parametrize("statement", ["ANALYZE whole", "ANALYZE two, one", "VACUUM ANALYZE whole", "ANALYZE"])
 async def test_analyze_holds_no_table_while_it_waits_for_the_next(statement):
     async with sessions() as (holder, session, _):
-        await each_of(holder, "BEGIN", "LOCK one IN SHARE MODE")
-        analysis = await waiting(session, statement)
-        await each_of(holder, "DROP TABLE two", "COMMIT")
+        await run_each(holder, "BEGIN", "LOCK one IN SHARE MODE")
+        analysis = await begin_waiting(session, statement)
+        await run_each(holder, "DROP TABLE two", "COMMIT")
         await analysis
         assert await run(session, COUNTED) == [(1,)]
         assert warnings(session) == []
@@ -156,6 +144,6 @@ async def test_analyze_holds_no_table_while_it_waits_for_the_next(statement):
 
 async def test_analyze_commits_nothing_inside_a_block_or_a_routine():
     async with sessions() as (session, *_):
-        await each_of(session, "BEGIN", "ANALYZE whole", "DELETE FROM whole", "ROLLBACK")
+        await run_each(session, "BEGIN", "ANALYZE whole", "DELETE FROM whole", "ROLLBACK")
         await run(session, "DO 'BEGIN DELETE FROM whole; ANALYZE whole; ROLLBACK; END'")
         assert await run(session, "SELECT count(*) FROM whole") == [(3,)]

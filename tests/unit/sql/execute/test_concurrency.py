@@ -8,10 +8,11 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from shardforge.errors import DatabaseError
+from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
-from tests.locks import until_blocked
+from tests.inprocess import failure, run, run_each, running_node, session_of
+from tests.locks import begin_waiting, until_blocked
 from tests.peers import until
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
@@ -41,8 +42,7 @@ ACCOUNTS = (
 async def test_an_update_that_waited_sees_the_row_as_it_is_now(a: Session, b: Session, *, condition: str) -> None:
     await run(a, "begin")
     await run(a, "update acc set v = v + 1 where id = 1")
-    waiting = asyncio.create_task(run(b, f"update acc set v = v + 1 where {condition} returning id, v"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, f"update acc set v = v + 1 where {condition} returning id, v")
     await run(a, "commit")
     rows = dict(await waiting)
     expected = {"id = 1": {1: 2}, "grp = 1": {1: 2, 3: 1, 5: 1}}
@@ -53,8 +53,7 @@ async def test_an_update_that_waited_sees_the_row_as_it_is_now(a: Session, b: Se
 async def test_a_delete_that_waited_does_not_find_what_is_gone(a: Session, b: Session) -> None:
     await run(a, "begin")
     await run(a, "delete from acc where id = 1")
-    waiting = asyncio.create_task(run(b, "update acc set v = 9 where grp = 1 returning id"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "update acc set v = 9 where grp = 1 returning id")
     await run(a, "commit")
     assert sorted(await waiting) == [(3,), (5,)]
 
@@ -64,9 +63,7 @@ async def test_repeatable_read_refuses_a_row_changed_since_its_snapshot(a: Sessi
     await run(b, "begin isolation level repeatable read")
     await run(b, "select * from acc")
     await run(a, "update acc set v = 5 where id = 1")
-    with pytest.raises(DatabaseError) as caught:
-        await run(b, "update acc set v = v + 1 where grp = 1")
-    assert caught.value.sqlstate == "40001"
+    assert (await failure(b, "update acc set v = v + 1 where grp = 1")).sqlstate == "40001"
 
 
 @given_by(play, *ACCOUNTS)
@@ -76,17 +73,14 @@ async def test_skip_locked_takes_the_next_free_rows_and_locks_no_more(a: Session
     assert await run(a, take) == [(1,), (2,)]
     await run(b, "begin")
     assert await run(b, take) == [(3,), (4,)]
-    with pytest.raises(DatabaseError) as caught:
-        await run(b, "select id from acc where id = 1 for update nowait")
-    assert caught.value.sqlstate == "55P03"
+    assert (await failure(b, "select id from acc where id = 1 for update nowait")).sqlstate == "55P03"
 
 
 @given_by(play, *ACCOUNTS)
 async def test_for_update_that_waited_returns_the_new_row(a: Session, b: Session) -> None:
     await run(a, "begin")
     await run(a, "update acc set v = 7 where id = 1")
-    waiting = asyncio.create_task(run(b, "select v from acc where grp = 1 and id < 3 for update"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "select v from acc where grp = 1 and id < 3 for update")
     await run(a, "commit")
     assert await waiting == [(7,)]
 
@@ -95,8 +89,7 @@ async def test_for_update_that_waited_returns_the_new_row(a: Session, b: Session
 async def test_two_inserts_of_one_key_leave_one_row(a: Session, b: Session) -> None:
     await run(a, "begin")
     await run(a, "insert into acc values (10, 0, 1)")
-    waiting = asyncio.create_task(run(b, "insert into acc values (10, 0, 2)"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into acc values (10, 0, 2)")
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -108,8 +101,7 @@ async def test_an_upsert_that_waited_updates_the_row_that_came_first(a: Session,
     await run(a, "begin")
     await run(a, "insert into acc values (10, 0, 1)")
     upsert = "insert into acc values (10, 0, 5) on conflict (id) do update set v = acc.v + excluded.v returning v"
-    waiting = asyncio.create_task(run(b, upsert))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, upsert)
     await run(a, "commit")
     assert await waiting == [(6,)]
 
@@ -139,8 +131,7 @@ async def test_do_nothing_keeps_no_row_from_others_that_was_there(a: Session, b:
     await run(a, "savepoint s")
     await run(a, "insert into acc select g, 0, 1 from generate_series(1, 7) g on conflict do nothing")
     await run(b, "update acc set v = 8 where id = 3")
-    waiting = asyncio.create_task(run(b, "insert into acc values (7, 0, 3) returning v"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into acc values (7, 0, 3) returning v")
     await run(a, "rollback to s")
     assert await waiting == [(3,)]
     await run(a, "commit")
@@ -152,8 +143,7 @@ async def test_do_nothing_keeps_no_row_from_others_that_was_there(a: Session, b:
 async def test_do_nothing_waits_for_who_may_delete_the_row(a: Session, b: Session, *, end: str) -> None:
     await run(a, "begin")
     await run(a, "delete from acc where id = 1")
-    waiting = asyncio.create_task(run(b, "insert into acc values (1, 0, 9) on conflict do nothing returning v"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into acc values (1, 0, 9) on conflict do nothing returning v")
     await run(a, end)
     assert await waiting == ([(9,)] if end == "commit" else [])
 
@@ -164,9 +154,7 @@ async def test_do_nothing_refuses_a_row_that_its_snapshot_does_not_see(a: Sessio
     await run(b, f"begin isolation level {level}")
     await run(b, "select * from acc")
     await run(a, "insert into acc values (7, 0, 1)")
-    with pytest.raises(DatabaseError) as caught:
-        await run(b, "insert into acc values (7, 0, 2) on conflict do nothing")
-    assert caught.value.sqlstate == "40001"
+    assert (await failure(b, "insert into acc values (7, 0, 2) on conflict do nothing")).sqlstate == "40001"
 
 
 @given_by(
@@ -179,8 +167,7 @@ async def test_do_nothing_refuses_a_row_that_its_snapshot_does_not_see(a: Sessio
 async def test_a_row_that_leaves_its_partition_is_locked_as_one_that_is_deleted(a: Session, b: Session) -> None:
     await run(a, "begin")
     await run(a, "update p set id = 2")
-    waiting = asyncio.create_task(run(b, "select v from p where id = 1 for key share"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "select v from p where id = 1 for key share")
     await run(a, "commit")
     assert await waiting == []
 
@@ -191,8 +178,7 @@ async def test_a_unique_value_given_up_by_an_open_transaction_is_waited_for(a: S
     await run(a, "insert into u values (1, 'x')")
     await run(a, "begin")
     await run(a, "update u set n = 'y' where id = 1")
-    waiting = asyncio.create_task(run(b, "insert into u values (2, 'x') returning n"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into u values (2, 'x') returning n")
     await run(a, "commit")
     assert await waiting == [("x",)]
 
@@ -213,8 +199,7 @@ async def test_a_parent_is_not_deleted_under_a_child_that_is_being_inserted(
     await run(b, "select * from child")
     await run(a, "begin")
     await run(a, "insert into child values (1, 1)")
-    waiting = asyncio.create_task(run(b, "delete from parent where id = 1"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "delete from parent where id = 1")
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -225,8 +210,7 @@ async def test_a_parent_is_not_deleted_under_a_child_that_is_being_inserted(
 async def test_a_child_is_not_inserted_under_a_parent_that_is_being_deleted(a: Session, b: Session) -> None:
     await run(a, "begin")
     await run(a, "delete from parent where id = 1")
-    waiting = asyncio.create_task(run(b, "insert into child values (1, 1)"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into child values (1, 1)")
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -244,20 +228,18 @@ async def test_children_in_parallel_share_their_parent(a: Session, b: Session) -
     assert await run(a, "select count(*) from child") == [(2,)]
 
 
-async def test_increments_of_many_sessions_are_all_there() -> None:
-    async with running_node() as node:
-        setup = session_of(node)
-        for sql in ACCOUNTS:
-            await run(setup, sql)
+async def test_increments_of_many_sessions_are_all_there(node: Node) -> None:
+    setup = session_of(node)
+    await run_each(setup, *ACCOUNTS)
 
-        async def work(number: int) -> None:
-            session = session_of(node)
-            condition = ("id = 1", "grp = 1 and id < 2", "id in (1)")[number % 3]
-            for _ in range(10):
-                await run(session, f"update acc set v = v + 1 where {condition}")
+    async def work(number: int) -> None:
+        session = session_of(node)
+        condition = ("id = 1", "grp = 1 and id < 2", "id in (1)")[number % 3]
+        for _ in range(10):
+            await run(session, f"update acc set v = v + 1 where {condition}")
 
-        await asyncio.gather(*(work(number) for number in range(12)))
-        assert await run(setup, "select v from acc where id = 1") == [(120,)]
+    await asyncio.gather(*(work(number) for number in range(12)))
+    assert await run(setup, "select v from acc where id = 1") == [(120,)]
 
 
 @given_by(play, *ACCOUNTS, "create table other (id int primary key, v int)", "insert into other values (2, 0)")
@@ -265,9 +247,8 @@ async def test_nowait_names_the_relation_that_is_locked(a: Session, b: Session) 
     await run(a, "begin")
     await run(a, "update other set v = 1 where id = 2")
     joined = "select * from acc join other using (id) where id = 2 for update"
-    with pytest.raises(DatabaseError) as failed:
-        await run(b, f"{joined} nowait")
-    assert (failed.value.sqlstate, failed.value.message) == (
+    failed = await failure(b, f"{joined} nowait")
+    assert (failed.sqlstate, failed.message) == (
         "55P03",
         'could not obtain lock on row in relation "other"',
     )
@@ -287,9 +268,7 @@ async def test_deferred_checks_hold_against_other_sessions(a: Session, b: Sessio
     await run(a, "set constraints all deferred")
     await run(a, "insert into child values (1, 1)")
     await run(b, "delete from parent where id = 1")
-    with pytest.raises(DatabaseError) as failed:
-        await run(a, "commit")
-    assert failed.value.sqlstate == "23503"
+    assert (await failure(a, "commit")).sqlstate == "23503"
     assert await run(b, "select * from child") == []
 
 
@@ -303,9 +282,7 @@ async def test_a_deferred_key_is_counted_with_what_others_have_committed(a: Sess
         await run(session, f"begin isolation level {level}")
         await run(session, f"insert into queue values ({number}, 7)")
     await run(a, "commit")
-    with pytest.raises(DatabaseError) as caught:
-        await run(b, "commit")
-    assert caught.value.sqlstate == "23505"
+    assert (await failure(b, "commit")).sqlstate == "23505"
     assert await run(a, "select id from queue") == [(1,)]
 
 
@@ -315,8 +292,7 @@ async def test_a_deferred_key_that_is_given_up_is_waited_for(a: Session, b: Sess
     await run(a, "begin")
     await run(a, "delete from queue")
     await run(a, "set constraints all immediate")
-    waiting = asyncio.create_task(run(b, "insert into queue values (2, 7)"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into queue values (2, 7)")
     await run(a, "commit")
     await waiting
     assert await run(a, "select id from queue") == [(2,)]
@@ -336,8 +312,7 @@ async def test_of_two_bookings_that_overlap_one_is_refused(a: Session, b: Sessio
         await run(session, "select * from booking")
     await run(a, "insert into booking values (1, '[1,5)')")
     await run(b, "insert into booking values (2, '[1,5)')")
-    waiting = asyncio.create_task(run(b, "insert into booking values (1, '[4,8)')"))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, "insert into booking values (1, '[4,8)')")
     await run(a, "commit")
     with pytest.raises(DatabaseError) as caught:
         await waiting
@@ -368,8 +343,7 @@ async def test_a_merge_that_waited_sees_the_rows_as_they_are_now(a: Session, b: 
     await run(a, "delete from acc where id = 2")
     merge = """merge into acc using (values (1), (2), (3)) s(k) on id = k
                when matched then update set v = v + 1 when not matched then insert values (k, 9, 9)"""
-    waiting = asyncio.create_task(run(b, merge))
-    await until_blocked(b, waiting)
+    waiting = await begin_waiting(b, merge)
     await run(a, "commit")
     await waiting
     assert await run(b, "select id, v from acc where id <= 3 order by id") == [(1, 6), (2, 9), (3, 1)]

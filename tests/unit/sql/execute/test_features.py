@@ -7,7 +7,7 @@ import pytest
 from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.execute.fastpath import shortcuts
 from shardforge.sql.execute.fastpath.features import NO_FEATURES, Feature, features_of_table
-from tests.inprocess import run, run_script, running_node, session_of
+from tests.inprocess import run, run_script
 
 SHORTCUTS = {name: one for name, one in vars(shortcuts).items() if isinstance(one, shortcuts.Shortcut)}
 FEATURES = {
@@ -63,13 +63,11 @@ DEFINITIONS = {
 }
 
 
-async def test_each_definition_gives_its_feature():
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, "CREATE TABLE t (id int PRIMARY KEY, v int); CREATE TABLE other (id int PRIMARY KEY)")
-        await run(session, "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'")
-        for definition, expected in DEFINITIONS.items():
-            await run_script(session, f"BEGIN; {definition}")
-            [table] = [one for one in session.catalog.tables() if one.name == "t"]
-            assert features_of_table(table) == expected, definition
-            await run(session, "ROLLBACK")
+async def test_each_definition_gives_its_feature(session):
+    await run_script(session, "CREATE TABLE t (id int PRIMARY KEY, v int); CREATE TABLE other (id int PRIMARY KEY)")
+    await run(session, "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'")
+    for definition, expected in DEFINITIONS.items():
+        await run_script(session, f"BEGIN; {definition}")
+        [table] = [one for one in session.catalog.tables() if one.name == "t"]
+        assert features_of_table(table) == expected, definition
+        await run(session, "ROLLBACK")

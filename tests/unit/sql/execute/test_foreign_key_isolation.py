@@ -2,34 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
 import pytest
 
+from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import failure, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import failure, run, session_of
 
-Scenario = Callable[[Session, Session], Awaitable[None]]
 LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
 
-def play(scenario: Scenario) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            one, two = session_of(node), session_of(node)
-            await run(one, "CREATE TABLE parent (id int PRIMARY KEY, code int UNIQUE, v int)")
-            await run(one, "CREATE TABLE child (parent int REFERENCES parent, code int REFERENCES parent (code))")
-            await run(one, "INSERT INTO parent VALUES (1, 10, 0), (2, 20, 0)")
-            await scenario(one, two)
-
-    asyncio.run(main())
+@async_fixture
+async def one(node: Node) -> Session:
+    one = session_of(node)
+    await run(one, "CREATE TABLE parent (id int PRIMARY KEY, code int UNIQUE, v int)")
+    await run(one, "CREATE TABLE child (parent int REFERENCES parent, code int REFERENCES parent (code))")
+    await run(one, "INSERT INTO parent VALUES (1, 10, 0), (2, 20, 0)")
+    return one
 
 
 @pytest.mark.parametrize("level", LEVELS)
-@given_by(play)
-async def test_a_parent_that_has_changed_since_can_be_referred_to(one: Session, two: Session, *, level: str) -> None:
+async def test_a_parent_that_has_changed_since_can_be_referred_to(one: Session, two: Session, level: str) -> None:
     await run(one, f"BEGIN ISOLATION LEVEL {level}")
     assert await run(one, "SELECT count(*) FROM child") == [(0,)]
     await run(two, "UPDATE parent SET v = v + 1")
@@ -39,15 +32,13 @@ async def test_a_parent_that_has_changed_since_can_be_referred_to(one: Session, 
 
 
 @pytest.mark.parametrize("level", LEVELS)
-@given_by(play)
-async def test_a_parent_that_has_gone_since_cannot(one: Session, two: Session, *, level: str) -> None:
+async def test_a_parent_that_has_gone_since_cannot(one: Session, two: Session, level: str) -> None:
     await run(one, f"BEGIN ISOLATION LEVEL {level}")
     assert await run(one, "SELECT count(*) FROM child") == [(0,)]
     await run(two, "DELETE FROM parent WHERE id = 1")
     assert (await failure(one, "INSERT INTO child VALUES (1, 20)")).sqlstate == "40001"
 
 
-@given_by(play)
 async def test_for_key_share_gives_the_row_of_the_snapshot(one: Session, two: Session) -> None:
     await run(one, "BEGIN ISOLATION LEVEL REPEATABLE READ")
     assert await run(one, "SELECT v FROM parent WHERE id = 1") == [(0,)]

@@ -10,6 +10,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.sql.execute.constraints import deferrable_keys, exclusions
 from tests.asynchronous import given_by
+from tests.fixtures import session_after
 from tests.inprocess import failure, run
 from tests.locks import until_blocked
 from tests.unit.sql.execute.test_concurrency import play
@@ -25,7 +26,7 @@ CONSTRAINTS = {
 }
 every_kind = pytest.mark.parametrize("kind", CONSTRAINTS)
 deferred_kinds = pytest.mark.parametrize("kind", ["deferred exclusion", "deferred key"])
-two_sessions = given_by(play)
+a, b = session_after(), session_after()
 
 
 def violation(kind: str) -> str:
@@ -70,8 +71,7 @@ async def prepare(a, b, kind: str) -> None:
 
 @every_kind
 @pytest.mark.parametrize("removal", ["delete from t", "update t set r = '[90,99)'"])
-@two_sessions
-async def test_a_new_row_waits_for_the_removal_of_its_rival(a, b, *, kind: str, removal: str) -> None:
+async def test_a_new_row_waits_for_the_removal_of_its_rival(a, b, kind: str, removal: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, "begin", "savepoint s")
     for end, expected in ("rollback to s", violation(kind)), ("commit", "ok"):
@@ -82,8 +82,7 @@ async def test_a_new_row_waits_for_the_removal_of_its_rival(a, b, *, kind: str, 
 
 
 @pytest.mark.parametrize(("end", "expected"), [("commit", [(-1,), (2,)]), ("rollback", [(1,)])])
-@two_sessions
-async def test_a_proposal_waits_for_a_row_that_leaves_a_partial_constraint(a, b, *, end: str, expected) -> None:
+async def test_a_proposal_waits_for_a_row_that_leaves_a_partial_constraint(a, b, end: str, expected) -> None:
     await prepare(a, b, "partial")
     await succeed(a, "begin", "update t set id = -1")
     waiting = await blocked(b, f"{insert(2, 1)} on conflict do nothing")
@@ -92,16 +91,14 @@ async def test_a_proposal_waits_for_a_row_that_leaves_a_partial_constraint(a, b,
 
 
 @every_kind
-@two_sessions
-async def test_a_mere_locker_is_not_waited_for(a, b, *, kind: str) -> None:
+async def test_a_mere_locker_is_not_waited_for(a, b, kind: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, "begin", "select from t for update")
     assert await outcome(b, insert(2, 1)) == violation(kind)
 
 
 @every_kind
-@two_sessions
-async def test_a_waiter_holds_nothing_that_the_remover_needs(a, b, *, kind: str) -> None:
+async def test_a_waiter_holds_nothing_that_the_remover_needs(a, b, kind: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, "begin", "delete from t")
     waiting = await blocked(b, insert(2, 1))
@@ -111,8 +108,7 @@ async def test_a_waiter_holds_nothing_that_the_remover_needs(a, b, *, kind: str)
 
 @every_kind
 @pytest.mark.parametrize("level", ["read committed", "serializable"])
-@two_sessions
-async def test_writers_without_a_conflict_do_not_wait(a, b, *, kind: str, level: str) -> None:
+async def test_writers_without_a_conflict_do_not_wait(a, b, kind: str, level: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, f"begin isolation level {level}", insert(2, 2))
     await succeed(b, f"begin isolation level {level}", insert(3, 3), "delete from t where id = 1")
@@ -122,8 +118,7 @@ async def test_writers_without_a_conflict_do_not_wait(a, b, *, kind: str, level:
 
 
 @deferred_kinds
-@two_sessions
-async def test_the_earlier_writer_wins_although_it_commits_later(a, b, *, kind: str) -> None:
+async def test_the_earlier_writer_wins_although_it_commits_later(a, b, kind: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, "begin", insert(2, 2), insert(3, 3))
     await succeed(b, "begin", insert(4, 3), insert(5, 2))
@@ -133,14 +128,12 @@ async def test_the_earlier_writer_wins_although_it_commits_later(a, b, *, kind: 
 
 
 @deferred_kinds
-@two_sessions
-async def test_a_value_that_is_taken_away_waits_for_nobody(a, b, *, kind: str) -> None:
+async def test_a_value_that_is_taken_away_waits_for_nobody(a, b, kind: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, "begin", insert(2, 2), "set constraints all immediate")
     await succeed(b, "begin", insert(3, 2), "delete from t where id = 3", "commit")
 
 
-@two_sessions
 async def test_key_share_keeps_a_deferrable_key_as_it_is(a, b) -> None:
     await prepare(a, b, "deferred key")
     await succeed(a, "begin", "select from t for key share")
@@ -150,8 +143,7 @@ async def test_key_share_keeps_a_deferrable_key_as_it_is(a, b) -> None:
 
 
 @deferred_kinds
-@two_sessions
-async def test_a_row_that_awaits_its_check_is_waited_for_without_a_deadlock(a, b, *, kind: str) -> None:
+async def test_a_row_that_awaits_its_check_is_waited_for_without_a_deadlock(a, b, kind: str) -> None:
     await prepare(a, b, kind)
     await succeed(a, insert(2, 2), "begin", insert(3, 1), insert(4, 2))
     await succeed(b, "delete from t", "begin", insert(5, 2), insert(6, 1))
@@ -160,7 +152,6 @@ async def test_a_row_that_awaits_its_check_is_waited_for_without_a_deadlock(a, b
     assert await waiting == violation(kind)
 
 
-@two_sessions
 async def test_the_rows_before_a_waiting_one_are_not_overtaken(a, b) -> None:
     await prepare(a, b, "exclusion")
     await succeed(a, "begin", insert(30, 3))
@@ -169,7 +160,6 @@ async def test_the_rows_before_a_waiting_one_are_not_overtaken(a, b) -> None:
     assert sorted([await outcome(a, insert(20, 2), "rollback"), await waiting]) == ["40P01", "ok"]
 
 
-@two_sessions
 async def test_a_writer_of_many_rows_waits_only_for_conflicts_and_holds_up_later_writers(a, b) -> None:
     await prepare(a, b, "exclusion")
     await succeed(b, "begin", insert(2, 2))
@@ -179,7 +169,6 @@ async def test_a_writer_of_many_rows_waits_only_for_conflicts_and_holds_up_later
     assert await waiting == "23P01"
 
 
-@two_sessions
 async def test_repeatable_read_checks_the_newest_rows(a, b) -> None:
     await prepare(a, b, "exclusion")
     await succeed(b, "begin isolation level repeatable read", "table t")
@@ -190,8 +179,7 @@ async def test_repeatable_read_checks_the_newest_rows(a, b) -> None:
 
 
 @pytest.mark.parametrize("clause", ["", "on conflict do nothing"])
-@two_sessions
-async def test_a_conflict_counts_as_a_serializable_read(a, b, *, clause: str) -> None:
+async def test_a_conflict_counts_as_a_serializable_read(a, b, clause: str) -> None:
     await prepare(a, b, "exclusion")
     await outcome(b, "begin isolation level serializable", "savepoint s", f"{insert(2, 1)} {clause}")
     await succeed(a, "begin isolation level serializable", "table t", "delete from t", "commit")
@@ -199,8 +187,7 @@ async def test_a_conflict_counts_as_a_serializable_read(a, b, *, clause: str) ->
 
 
 @deferred_kinds
-@two_sessions
-async def test_a_deferred_check_follows_its_row(a, b, *, kind: str) -> None:
+async def test_a_deferred_check_follows_its_row(a, b, kind: str) -> None:
     await prepare(a, b, kind)
     assert await outcome(a, "begin", insert(2, 1), "update t set id = id + 10", "commit") == violation(kind)
     await succeed(a, "create table p (id int not null, r int4range) partition by range (id)")
@@ -210,7 +197,6 @@ async def test_a_deferred_check_follows_its_row(a, b, *, kind: str) -> None:
     await succeed(a, "begin", insert(2, 1), "update p set id = 11 where id = 1", "commit")
 
 
-@two_sessions
 async def test_a_row_that_awaits_its_check_hides_no_other(a, b) -> None:
     await prepare(a, b, "deferred exclusion")
     await succeed(a, "begin", "insert into t values (2, '[11,12)')", "insert into t values (3, '[15,16)')")
@@ -222,8 +208,7 @@ def detail(new: tuple[int, int], old: tuple[int, int]) -> str:
 
 
 @pytest.mark.parametrize(("count", "others_each"), [(8, 100), (50, 100), (50, 0)])
-@two_sessions
-async def test_the_error_names_the_first_faulty_row_and_its_oldest_rival(a, b, *, count, others_each, monkeypatch):
+async def test_the_error_names_the_first_faulty_row_and_its_oldest_rival(a, b, count, others_each, monkeypatch):
     monkeypatch.setattr(exclusions, "OTHERS_EACH", others_each)
     await prepare(a, b, "exclusion")
     for random in map(Random, range(12)):
@@ -238,8 +223,7 @@ async def test_the_error_names_the_first_faulty_row_and_its_oldest_rival(a, b, *
         assert error.detail == detail(*next(pairs))
 
 
-@two_sessions
-async def test_the_error_names_the_later_row_across_batches_and_statements(a, b, *, monkeypatch) -> None:
+async def test_the_error_names_the_later_row_across_batches_and_statements(a, b, monkeypatch) -> None:
     monkeypatch.setattr(deferrable_keys, "CHECKED_MAX", 100)
     await prepare(a, b, "deferred exclusion")
     error = await failure(a, f"{insert_many(2, 2100)} union all select 0, '[21,22)'")
@@ -294,8 +278,7 @@ HIDING = {
 
 @pytest.mark.parametrize("kind", HIDING)
 @pytest.mark.parametrize(("third", "expected"), [("[15,16)", "23P01"), ("[25,26)", "ok")])
-@two_sessions
-async def test_a_row_that_leaves_before_its_check_hides_no_conflict(a, b, *, kind, third, expected) -> None:
+async def test_a_row_that_leaves_before_its_check_hides_no_conflict(a, b, kind, third, expected) -> None:
     """Row 2 lies between rows 1 and 3 while row 3 is checked, and then a trigger removes it."""
     await prepare(a, b, kind)
     body = f"insert into t values (3, '{third}') on conflict (id) do nothing; delete from t where id = 2; return null;"

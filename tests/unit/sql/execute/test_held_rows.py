@@ -65,17 +65,15 @@ async def test_a_cursor_scrolls_over_a_file(session, spill):
 
 
 @pytest.mark.parametrize("end", ["CLOSE c", "CLOSE ALL", "DISCARD ALL", "FETCH ALL FROM c", "the session"])
-def test_a_held_cursor_has_a_file_until_it_ends(end):
-    async def test(session, spill):
-        await run(session, f"DECLARE c NO SCROLL CURSOR WITH HOLD FOR {QUERY}")
-        cursor = session.cursors["c"]  # so it is not as garbage that the file goes
-        assert await run(session, "FETCH 1200 FROM c") == ALL[:1200]
-        assert spill.used
-        await (session.close() if end == "the session" else run(session, end))
-        await until(lambda: spill.used == 0)
-        assert cursor.hold
-
-    with_little_memory(test)
+@given_by(with_little_memory)
+async def test_a_held_cursor_has_a_file_until_it_ends(session, spill, *, end):
+    await run(session, f"DECLARE c NO SCROLL CURSOR WITH HOLD FOR {QUERY}")
+    cursor = session.cursors["c"]  # so it is not as garbage that the file goes
+    assert await run(session, "FETCH 1200 FROM c") == ALL[:1200]
+    assert spill.used
+    await (session.close() if end == "the session" else run(session, end))
+    await until(lambda: spill.used == 0)
+    assert cursor.hold
 
 
 @given_by(with_little_memory)
@@ -133,19 +131,17 @@ FUNCTIONS = {
 
 
 @pytest.mark.parametrize("name", FUNCTIONS)
-def test_a_function_returns_its_rows_from_a_file(name):
-    async def test(session, spill):
-        await run(session, "CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
-        await run(session, f"CREATE FUNCTION f() {FUNCTIONS[name]}")
-        call = "f() AS f(a int, b text)" if name == "records" else "f()"
-        assert await run(session, f"SELECT * FROM {call}") == ALL
-        assert spill.files
-        assert await run(session, "SELECT f() LIMIT 1") == [(ALL[0],)]
-        error = await failure(session, f"SELECT 1 / (a - 1500) FROM {call}")
-        await until(lambda: spill.used == 0)
-        assert error.sqlstate == "22012"
-
-    with_little_memory(test)
+@given_by(with_little_memory)
+async def test_a_function_returns_its_rows_from_a_file(session, spill, *, name):
+    await run(session, "CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
+    await run(session, f"CREATE FUNCTION f() {FUNCTIONS[name]}")
+    call = "f() AS f(a int, b text)" if name == "records" else "f()"
+    assert await run(session, f"SELECT * FROM {call}") == ALL
+    assert spill.files
+    assert await run(session, "SELECT f() LIMIT 1") == [(ALL[0],)]
+    error = await failure(session, f"SELECT 1 / (a - 1500) FROM {call}")
+    await until(lambda: spill.used == 0)
+    assert error.sqlstate == "22012"
 
 
 @given_by(with_little_memory)

@@ -9,10 +9,9 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
 from tests.beside_writers import described, indexes_agree
-from tests.beside_writers import play as play_with
-from tests.inprocess import failure, run
+from tests.fixtures import session_after
+from tests.inprocess import failure, run, run_each
 from tests.three_nodes import until
 
 SCHEMA = (
@@ -32,9 +31,7 @@ INDEXES = (
 )
 ROWS = "insert into t select g, 1.0, 'cats ' || g, 'name ' || g, '{a,b}', '{\"a\": 1}', 1 from generate_series(1, 20) g"
 
-
-def play(scenario) -> None:
-    play_with(scenario, SCHEMA)
+session = session_after(*SCHEMA)
 
 
 def leader_of(node: Node, key: bytes):
@@ -42,10 +39,8 @@ def leader_of(node: Node, key: bytes):
     return node.instance.store.router.shard_of(key).leader
 
 
-@given_by(play)
 async def test_indexes_have_the_entries_of_their_rows_after_any_update(node: Node, session: Session) -> None:
-    for sql in (*INDEXES, ROWS):
-        await run(session, sql)
+    await run_each(session, *INDEXES, ROWS)
     values = {
         "n": ["n", "1.0", "1.00", "null"],
         "title": ["title", "title || ''", "upper(title)", "title || ' dogs'", "'dogs'", "null"],
@@ -63,8 +58,7 @@ async def test_indexes_have_the_entries_of_their_rows_after_any_update(node: Nod
         await indexes_agree(node, session)
 
 
-@given_by(play)
-async def test_an_expression_is_computed_only_for_rows_whose_inputs_change(node: Node, session: Session) -> None:
+async def test_an_expression_is_computed_only_for_rows_whose_inputs_change(session: Session) -> None:
     await run(session, ROWS)
     await run(session, "create index on t using gin (to_tsvector('english', refusing(title)))")
     await run(session, "set test.refuses = 1")
@@ -73,7 +67,6 @@ async def test_an_expression_is_computed_only_for_rows_whose_inputs_change(node:
     assert (await failure(session, "update t set title = 'cats 1'")).message == "computed"
 
 
-@given_by(play)
 async def test_a_generated_column_is_computed_only_if_its_inputs_are_set(node: Node, session: Session) -> None:
     await run(session, ROWS)
     await run(
@@ -99,7 +92,6 @@ async def test_a_generated_column_is_computed_only_if_its_inputs_are_set(node: N
     await indexes_agree(node, session)
 
 
-@given_by(play)
 async def test_only_the_terms_that_differ_are_written(node: Node, session: Session) -> None:
     for sql in (
         *INDEXES[:3],
@@ -115,23 +107,19 @@ async def test_only_the_terms_that_differ_are_written(node: Node, session: Sessi
 
 @pytest.mark.parametrize("layout", ["sharding = 'range'", "sharding = 'hash'", "shard_key = 'a'"])
 @pytest.mark.parametrize("collation", ["C", "en-x-icu"])
-def test_the_keys_of_terms_are_those_of_any_other_entry(layout: str, collation: str) -> None:
-    async def scenario(node: Node, session: Session) -> None:
-        await run(
-            session,
-            f'create table u (a int, b text collate "{collation}", c int[], primary key (a, b)) with ({layout})',
-        )
-        await run(session, "create index on u using gin (c, c)")
-        table = await described(session, "u")
-        space, terms = IndexSpace(table, table.indexes[1]), [b"", b"\0", b"a\0\0\xff", b"cat", b"x" * 3000]
-        for number in (0, 1):
-            made = space.term_keys(number).keys(terms, space.primary_suffix((-7, "Élan")))
-            assert made == [space.plural_key([number, term, -7, "Élan"], ()) for term in terms]
-
-    play(scenario)
+async def test_the_keys_of_terms_are_those_of_any_other_entry(session: Session, layout: str, collation: str) -> None:
+    await run(
+        session,
+        f'create table u (a int, b text collate "{collation}", c int[], primary key (a, b)) with ({layout})',
+    )
+    await run(session, "create index on u using gin (c, c)")
+    table = await described(session, "u")
+    space, terms = IndexSpace(table, table.indexes[1]), [b"", b"\0", b"a\0\0\xff", b"cat", b"x" * 3000]
+    for number in (0, 1):
+        made = space.term_keys(number).keys(terms, space.primary_suffix((-7, "Élan")))
+        assert made == [space.plural_key([number, term, -7, "Élan"], ()) for term in terms]
 
 
-@given_by(play)
 async def test_many_entries_take_few_commands_and_leave_the_cache_alone(node: Node, session: Session) -> None:
     await run(session, "create index on t using gin (name gin_trgm_ops)")
     await run(session, "insert into t (id, k) values (0, 0)")

@@ -61,18 +61,16 @@ async def test_unique_keys_are_swapped_between_the_first_rows_and_the_last(table
         assert await run(session, "SELECT count(*) FROM t WHERE name::int = id AND n <> id") == [(ROWS,)]
 
 
-async def test_later_portions_do_not_see_the_earlier_ones():
-    async with running_node() as node:
-        session = await filled(node, PLAIN)
-        await run(session, "CREATE FUNCTION head() RETURNS int STABLE LANGUAGE sql AS 'SELECT n FROM t WHERE id = 1'")
-        await run(session, "UPDATE t SET n = n + head()")
-        assert await run(session, "SELECT DISTINCT n - id FROM t") == [(1,)]
+async def test_later_portions_do_not_see_the_earlier_ones(node):
+    session = await filled(node, PLAIN)
+    await run(session, "CREATE FUNCTION head() RETURNS int STABLE LANGUAGE sql AS 'SELECT n FROM t WHERE id = 1'")
+    await run(session, "UPDATE t SET n = n + head()")
+    assert await run(session, "SELECT DISTINCT n - id FROM t") == [(1,)]
 
 
-async def test_a_row_that_the_condition_changes_long_after_it_was_locked_is_refused():
-    async with running_node() as node:
-        session = await filled(node, PLAIN)
-        body = "UPDATE t SET n = 0 WHERE id = 1 RETURNING true"
-        await run(session, f"CREATE FUNCTION touch() RETURNS bool LANGUAGE sql AS '{body}'")
-        update = f"UPDATE t SET n = -n WHERE CASE WHEN id = {ROWS} THEN touch() ELSE true END"
-        assert (await failure(session, update)).sqlstate == "27000"
+async def test_a_row_that_the_condition_changes_long_after_it_was_locked_is_refused(node):
+    session = await filled(node, PLAIN)
+    body = "UPDATE t SET n = 0 WHERE id = 1 RETURNING true"
+    await run(session, f"CREATE FUNCTION touch() RETURNS bool LANGUAGE sql AS '{body}'")
+    update = f"UPDATE t SET n = -n WHERE CASE WHEN id = {ROWS} THEN touch() ELSE true END"
+    assert (await failure(session, update)).sqlstate == "27000"

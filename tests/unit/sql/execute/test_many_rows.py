@@ -9,6 +9,7 @@ from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.session.session import Session
 from tests.asynchronous import given_by
 from tests.inprocess import run, running_node, session_of
+from tests.peers import until
 
 ROWS = 3 * BATCH_ROWS
 
@@ -52,8 +53,7 @@ async def test_rows_that_change_meanwhile_are_met_as_they_became(one: Session, o
     await run(other, f"DELETE FROM t WHERE a = {ROWS - 1}")
     changing = asyncio.ensure_future(run(one, "UPDATE t SET b = b * 10"))
     store = one.instance.store
-    while not store.services.leaders.waits:  # noqa: ASYNC110 - another task's
-        await asyncio.sleep(0)
+    await until(lambda: store.services.leaders.waits)
     await run(other, "COMMIT")
     await changing
     assert await run(other, "SELECT count(*) FROM t WHERE b = 10 * a") == [(ROWS - 2,)]

@@ -7,7 +7,7 @@ import asyncio
 import asyncpg
 import pytest
 
-from tests.pairs import pair
+from tests.pairs import Pair
 from tests.peers import until
 
 SCHEMA = """
@@ -42,38 +42,35 @@ async def outcome(client: asyncpg.Connection, sql: str) -> str:
 
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
 @pytest.mark.parametrize("leads", [True, False])
-async def test_only_changes_make_others_wait(leads: bool, isolation: str) -> None:
-    async with pair() as both:
-        one, two = [await (both.connect_to_leader() if leads else both.connect()) for _ in range(2)]
-        await one.execute(SCHEMA)
-        await two.execute("SET lock_timeout = '20ms'")
-        for first, second, expected in PAIRS:
-            await one.execute(f"BEGIN ISOLATION LEVEL {isolation}")
-            for statement in first.split("; "):
-                await one.execute(statement)
-            await two.execute(f"BEGIN ISOLATION LEVEL {isolation}")
-            assert await outcome(two, second) == expected, (first, second)
-            for client in (one, two):
-                await client.execute("ROLLBACK")
+async def test_only_changes_make_others_wait(both: Pair, leads: bool, isolation: str) -> None:
+    one, two = [await (both.connect_to_leader() if leads else both.connect()) for _ in range(2)]
+    await one.execute(SCHEMA)
+    await two.execute("SET lock_timeout = '20ms'")
+    for first, second, expected in PAIRS:
+        await one.execute(f"BEGIN ISOLATION LEVEL {isolation}")
+        for statement in first.split("; "):
+            await one.execute(statement)
+        await two.execute(f"BEGIN ISOLATION LEVEL {isolation}")
+        assert await outcome(two, second) == expected, (first, second)
+        for client in (one, two):
+            await client.execute("ROLLBACK")
 
 
-async def test_repeatable_read_fails_only_for_a_row_that_matches_in_its_snapshot() -> None:
-    async with pair() as both:
-        one, two = await both.connect_to_leader(), await both.connect_to_leader()
-        await one.execute(SCHEMA)
-        await one.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM t")
-        await two.execute("UPDATE t SET n = 5; INSERT INTO t VALUES (3, 0)")
-        assert await outcome(one, "UPDATE t SET n = 1 WHERE id = 1 AND n = 77") == "UPDATE 0"
-        assert await outcome(one, "UPDATE t SET n = 1 WHERE id = 3") == "UPDATE 0"
-        assert await outcome(one, "UPDATE t SET n = 1 WHERE id = 1 AND n = 0") == "40001"
+async def test_repeatable_read_fails_only_for_a_row_that_matches_in_its_snapshot(both: Pair) -> None:
+    one, two = await both.connect_to_leader(), await both.connect_to_leader()
+    await one.execute(SCHEMA)
+    await one.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM t")
+    await two.execute("UPDATE t SET n = 5; INSERT INTO t VALUES (3, 0)")
+    assert await outcome(one, "UPDATE t SET n = 1 WHERE id = 1 AND n = 77") == "UPDATE 0"
+    assert await outcome(one, "UPDATE t SET n = 1 WHERE id = 3") == "UPDATE 0"
+    assert await outcome(one, "UPDATE t SET n = 1 WHERE id = 1 AND n = 0") == "40001"
 
 
-async def test_a_row_that_was_waited_for_is_tested_again() -> None:
-    async with pair() as both:
-        one, two = await both.connect_to_leader(), await both.connect()
-        await one.execute(SCHEMA)
-        await one.execute("BEGIN; UPDATE t SET n = 1 WHERE id = 1")
-        waiting = asyncio.create_task(two.execute("UPDATE t SET n = 2 WHERE id = 1 AND n = 0"))
-        await until(lambda: len(both.node.instance.store.coordinator.waits))
-        await one.execute("COMMIT")
-        assert await waiting == "UPDATE 0"
+async def test_a_row_that_was_waited_for_is_tested_again(both: Pair) -> None:
+    one, two = await both.connect_to_leader(), await both.connect()
+    await one.execute(SCHEMA)
+    await one.execute("BEGIN; UPDATE t SET n = 1 WHERE id = 1")
+    waiting = asyncio.create_task(two.execute("UPDATE t SET n = 2 WHERE id = 1 AND n = 0"))
+    await until(lambda: len(both.node.instance.store.coordinator.waits))
+    await one.execute("COMMIT")
+    assert await waiting == "UPDATE 0"

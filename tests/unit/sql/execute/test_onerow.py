@@ -13,7 +13,8 @@ from shardforge.node import Node
 from shardforge.scheduler.yielding import takes_long
 from shardforge.server.pgwire.output import Output
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import failure, run, run_each, session_of
+from tests.peers import until
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
 
 TABLES = """
@@ -61,128 +62,112 @@ async def outcome(session: Session, text: str, params: list[int]) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_at_once_is_as_by_the_operators(seed: int) -> None:
+async def test_at_once_is_as_by_the_operators(node: Node, session: Session, seed: int) -> None:
     rng = random.Random(seed)
-    async with running_node() as node:
-        session = session_of(node)
-        for table in ("fast", "slow"):
-            for text in filter(str.strip, TABLES.format(t=table).split(";")):
-                await run(session, text)
-        fast, slow = session_of(node), session_of(node)
-        await run(slow, "SET shardforge.fast_paths_off = on")
-        tags = set()
-        for _ in range(200):
-            params = []
-            if fast.status == "E" and rng.random() < 0.7:
-                text = "ROLLBACK"
-            elif rng.random() < 0.25:
-                text = rng.choice(CONTROL)
-            else:
-                text = rng.choice(STATEMENTS)
-                params = [rng.randrange(6), rng.choice((0, 1, 2, 400, 2**31 - 1))]
-            one = await outcome(fast, text.format(t="fast"), params)
-            other = await outcome(slow, text.format(t="slow"), params)
-            assert one == other, text
-            tags.add(one[1])
-            assert fast.status == slow.status
-        await fast.close()
-        await slow.close()
-        for of in ("", "_log", "_keyed"):
-            rows = [await run(session, f"SELECT * FROM {t}{of}") for t in ("fast", "slow")]
-            kept = [sorted(row[:1] if of == "_log" else row for row in found) for found in rows]
-            assert kept[0] == kept[1]
-        assert tags >= {"INSERT 0 1", "UPDATE 1", "DELETE 1"}
+    for table in ("fast", "slow"):
+        await run_each(session, *filter(str.strip, TABLES.format(t=table).split(";")))
+    fast, slow = session_of(node), session_of(node)
+    await run(slow, "SET shardforge.fast_paths_off = on")
+    tags = set()
+    for _ in range(200):
+        params = []
+        if fast.status == "E" and rng.random() < 0.7:
+            text = "ROLLBACK"
+        elif rng.random() < 0.25:
+            text = rng.choice(CONTROL)
+        else:
+            text = rng.choice(STATEMENTS)
+            params = [rng.randrange(6), rng.choice((0, 1, 2, 400, 2**31 - 1))]
+        one = await outcome(fast, text.format(t="fast"), params)
+        other = await outcome(slow, text.format(t="slow"), params)
+        assert one == other, text
+        tags.add(one[1])
+        assert fast.status == slow.status
+    await fast.close()
+    await slow.close()
+    for of in ("", "_log", "_keyed"):
+        rows = [await run(session, f"SELECT * FROM {t}{of}") for t in ("fast", "slow")]
+        kept = [sorted(row[:1] if of == "_log" else row for row in found) for found in rows]
+        assert kept[0] == kept[1]
+    assert tags >= {"INSERT 0 1", "UPDATE 1", "DELETE 1"}
 
 
-async def test_which_statements_run_at_once() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for text in (
-            "CREATE TABLE p (id int PRIMARY KEY, name text, n int)",
-            "CREATE INDEX ON p (name)",
-            "CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p, n int)",
-            "CREATE TABLE plain (id int PRIMARY KEY, n int)",
-            "CREATE SEQUENCE s",
-        ):
-            await run(session, text)
-        for text, expected in {
-            "UPDATE p SET n = 1 WHERE id = 1": True,
-            "UPDATE p SET name = 'x' WHERE id = 1": True,
-            "UPDATE p SET id = 2 WHERE id = 1": False,
-            "UPDATE p SET n = 1": False,
-            "UPDATE p SET n = 1 WHERE id = ANY (ARRAY[1, 2])": False,
-            "UPDATE p SET n = nextval('s') WHERE id = 1": False,
-            "UPDATE p SET n = 1 WHERE id = 1 RETURNING n": True,
-            "UPDATE p SET n = 1 WHERE id = 1 RETURNING nextval('s')": False,
-            "UPDATE c SET n = 1 WHERE id = 1": True,
-            "UPDATE c SET p = 1 WHERE id = 1": False,  # a foreign key to check
-            "DELETE FROM p WHERE id = 1": False,
-            "DELETE FROM c WHERE id = 1": True,
-            "DELETE FROM plain WHERE id = 1": True,
-            "INSERT INTO plain VALUES (1, 2)": True,
-            "INSERT INTO plain VALUES (1, 2), (3, 4)": False,
-            "INSERT INTO plain VALUES (1, nextval('s'))": False,
-            "INSERT INTO plain VALUES (1, 2) ON CONFLICT DO NOTHING": False,
-            "INSERT INTO plain VALUES (1, 2) RETURNING id": True,
-            "INSERT INTO plain SELECT 1, 2": False,
-            "INSERT INTO p VALUES (1, 'x', 2)": True,
-            "INSERT INTO c VALUES (1, 1, 2)": False,
-        }.items():
-            prepared = session.prepare(text)
-            assert prepared is not None
-            assert prepared.executable is not None
-            assert (prepared.executable.one_row is not None) == expected, text
-
-
-async def test_a_locked_row_is_waited_for() -> None:
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-        await run(one, "INSERT INTO t VALUES (1, 10)")
-        await run(one, "BEGIN")
-        await run(one, "UPDATE t SET v = v + 1 WHERE id = 1")
-        prepared = other.prepare("UPDATE t SET v = v * 2 WHERE id = 1")
+async def test_which_statements_run_at_once(session: Session) -> None:
+    for text in (
+        "CREATE TABLE p (id int PRIMARY KEY, name text, n int)",
+        "CREATE INDEX ON p (name)",
+        "CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p, n int)",
+        "CREATE TABLE plain (id int PRIMARY KEY, n int)",
+        "CREATE SEQUENCE s",
+    ):
+        await run(session, text)
+    for text, expected in {
+        "UPDATE p SET n = 1 WHERE id = 1": True,
+        "UPDATE p SET name = 'x' WHERE id = 1": True,
+        "UPDATE p SET id = 2 WHERE id = 1": False,
+        "UPDATE p SET n = 1": False,
+        "UPDATE p SET n = 1 WHERE id = ANY (ARRAY[1, 2])": False,
+        "UPDATE p SET n = nextval('s') WHERE id = 1": False,
+        "UPDATE p SET n = 1 WHERE id = 1 RETURNING n": True,
+        "UPDATE p SET n = 1 WHERE id = 1 RETURNING nextval('s')": False,
+        "UPDATE c SET n = 1 WHERE id = 1": True,
+        "UPDATE c SET p = 1 WHERE id = 1": False,  # a foreign key to check
+        "DELETE FROM p WHERE id = 1": False,
+        "DELETE FROM c WHERE id = 1": True,
+        "DELETE FROM plain WHERE id = 1": True,
+        "INSERT INTO plain VALUES (1, 2)": True,
+        "INSERT INTO plain VALUES (1, 2), (3, 4)": False,
+        "INSERT INTO plain VALUES (1, nextval('s'))": False,
+        "INSERT INTO plain VALUES (1, 2) ON CONFLICT DO NOTHING": False,
+        "INSERT INTO plain VALUES (1, 2) RETURNING id": True,
+        "INSERT INTO plain SELECT 1, 2": False,
+        "INSERT INTO p VALUES (1, 'x', 2)": True,
+        "INSERT INTO c VALUES (1, 1, 2)": False,
+    }.items():
+        prepared = session.prepare(text)
         assert prepared is not None
-        other.begin_statement(prepared.text)
-        assert other.try_run(prepared, ()).waits
-        waiting = asyncio.ensure_future(run(other, prepared.text))
-        assert node.instance is not None
-        while not node.services.leaders.waits:  # noqa: ASYNC110 - another task's
-            await asyncio.sleep(0)
-        await run(one, "COMMIT")
-        await waiting
-        assert await run(one, "SELECT v FROM t WHERE id = 1") == [(22,)]
+        assert prepared.executable is not None
+        assert (prepared.executable.one_row is not None) == expected, text
 
 
-async def test_a_read_at_once_sees_what_its_transaction_and_others_have_done() -> None:
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-        await run(one, "INSERT INTO t VALUES (1, 10), (2, 20)")
-        read = "SELECT v FROM t WHERE id = 1"
-        for level, second in (("READ COMMITTED", 11), ("REPEATABLE READ", 10)):
-            await run(one, "UPDATE t SET v = 10 WHERE id = 1")
-            await run(one, f"BEGIN ISOLATION LEVEL {level}")
-            assert await run(one, read) == [(10,)]
-            await run(other, "UPDATE t SET v = 11 WHERE id = 1")
-            assert await run(one, read) == [(second,)]
-            await run(one, "DELETE FROM t WHERE id = 2")
-            assert await run(one, "SELECT v FROM t WHERE id = 2") == []
-            await run(one, "ROLLBACK")
-        assert await run(one, "SELECT v FROM t WHERE id = 2") == [(20,)]
+async def test_a_locked_row_is_waited_for(node: Node, one: Session, other: Session) -> None:
+    await run(one, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(one, "INSERT INTO t VALUES (1, 10)")
+    await run(one, "BEGIN")
+    await run(one, "UPDATE t SET v = v + 1 WHERE id = 1")
+    prepared = other.prepare("UPDATE t SET v = v * 2 WHERE id = 1")
+    assert prepared is not None
+    other.begin_statement(prepared.text)
+    assert other.try_run(prepared, ()).waits
+    waiting = asyncio.ensure_future(run(other, prepared.text))
+    assert node.instance is not None
+    await until(lambda: node.services.leaders.waits)
+    await run(one, "COMMIT")
+    await waiting
+    assert await run(one, "SELECT v FROM t WHERE id = 1") == [(22,)]
 
 
-async def test_a_read_only_transaction_refuses() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-        await run(session, "BEGIN READ ONLY")
-        with pytest.raises(DatabaseError) as refused:
-            await run(session, "UPDATE t SET v = 1 WHERE id = 1")
-        assert refused.value.sqlstate == "25006"
-        with pytest.raises(DatabaseError) as failed:
-            await run(session, "SELECT v FROM t WHERE id = 1")
-        assert failed.value.sqlstate == "25P02"
+async def test_a_read_at_once_sees_what_its_transaction_and_others_have_done(one: Session, other: Session) -> None:
+    await run(one, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(one, "INSERT INTO t VALUES (1, 10), (2, 20)")
+    read = "SELECT v FROM t WHERE id = 1"
+    for level, second in (("READ COMMITTED", 11), ("REPEATABLE READ", 10)):
+        await run(one, "UPDATE t SET v = 10 WHERE id = 1")
+        await run(one, f"BEGIN ISOLATION LEVEL {level}")
+        assert await run(one, read) == [(10,)]
+        await run(other, "UPDATE t SET v = 11 WHERE id = 1")
+        assert await run(one, read) == [(second,)]
+        await run(one, "DELETE FROM t WHERE id = 2")
+        assert await run(one, "SELECT v FROM t WHERE id = 2") == []
+        await run(one, "ROLLBACK")
+    assert await run(one, "SELECT v FROM t WHERE id = 2") == [(20,)]
+
+
+async def test_a_read_only_transaction_refuses(session: Session) -> None:
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(session, "BEGIN READ ONLY")
+    assert (await failure(session, "UPDATE t SET v = 1 WHERE id = 1")).sqlstate == "25006"
+    assert (await failure(session, "SELECT v FROM t WHERE id = 1")).sqlstate == "25P02"
 
 
 @pytest.mark.interpreted

@@ -9,8 +9,7 @@ from shardforge.node import Node
 from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement, tree, walk
 from shardforge.sql.parse import parse
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.beside_writers import play as play_with
+from tests.fixtures import session_after
 from tests.inprocess import failure, run, session_of
 
 TABLE = (
@@ -24,13 +23,10 @@ TABLE = (
     "create policy tenant on t using (tenant = current_setting('app.tenant', true))",
 )
 
-
-def play(scenario) -> None:
-    play_with(scenario, TABLE)
+session = session_after(*TABLE)
 
 
-@given_by(play)
-async def test_policies_and_comparisons_of_the_query_choose_the_index(node: Node, session: Session) -> None:
+async def test_policies_and_comparisons_of_the_query_choose_the_index(session: Session) -> None:
     await run(session, "analyze t")
     await run(session, "set role reader")
     await run(session, "set app.tenant = 'tenant7'")
@@ -40,8 +36,7 @@ async def test_policies_and_comparisons_of_the_query_choose_the_index(node: Node
     assert await run(session, "select n from t where id = 58") == []
 
 
-@given_by(play)
-async def test_a_cached_plan_is_for_one_role(node: Node, session: Session) -> None:
+async def test_a_cached_plan_is_for_one_role(session: Session) -> None:
     query = "select count(*) from t"
     await run(session, "create policy all_of_it on t to other using (true)")
     counts = []
@@ -51,7 +46,6 @@ async def test_a_cached_plan_is_for_one_role(node: Node, session: Session) -> No
     assert counts == [(0,), (2000,), (0,), (2000,)]
 
 
-@given_by(play)
 async def test_two_sessions_see_their_own_tenants(node: Node, session: Session) -> None:
     sessions = [session_of(node) for _ in range(2)]
     for number, one in enumerate(sessions):
@@ -64,8 +58,7 @@ async def test_two_sessions_see_their_own_tenants(node: Node, session: Session) 
 
 
 @pytest.mark.parametrize("sql", ["copy t from stdin", "copy t to stdout (changefeed)"])
-@given_by(play)
-async def test_ways_around_the_policies_are_refused(node: Node, session: Session, *, sql: str) -> None:
+async def test_ways_around_the_policies_are_refused(session: Session, sql: str) -> None:
     await run(session, "set role reader")
     assert (await failure(session, sql)).sqlstate == "0A000"
 
@@ -87,8 +80,7 @@ def asks_tenant(text: str, environment: BindEnvironment) -> bool:
     return any(isinstance(part, tree.Const) and part.value == "app.tenant" for part in walk.nodes(bound))
 
 
-@given_by(play)
-async def test_an_environment_that_names_no_user_gets_no_rows(node: Node, session: Session) -> None:
+async def test_an_environment_that_names_no_user_gets_no_rows(session: Session) -> None:
     await run(session, "create view over_t as select * from t")
     await run(session, "create table open (id int)")
     for text in EVERY_WAY:
@@ -98,8 +90,7 @@ async def test_an_environment_that_names_no_user_gets_no_rows(node: Node, sessio
     assert not asks_tenant("select * from open", BindEnvironment(session.catalog))
 
 
-@given_by(play)
-async def test_policies_apply_unless_the_environment_says_otherwise(node: Node, session: Session) -> None:
+async def test_policies_apply_unless_the_environment_says_otherwise(session: Session) -> None:
     await run(session, "set role reader")
     catalog, settings, query = session.catalog, session.settings, "select * from t"
     assert asks_tenant(query, BindEnvironment(catalog, settings=settings))

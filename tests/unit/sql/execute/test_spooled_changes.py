@@ -130,27 +130,25 @@ async def test_files_change_no_answer(name):
     assert await answers(STREAMING, LITTLE, name) == await answers(MEMORY, MEMORY.sql.work_memory, name)
 
 
-async def test_a_concurrent_refresh_finds_the_difference_in_files():
-    async with running_node() as node:
-        session = await prepared(node, VIEW)
-        for change in ("NULL WHERE id % 3 = 0", "-id WHERE id % 2 = 0", "NULL WHERE id % 5 = 0", "id"):
-            await run(session, f"UPDATE p SET n = {change}")
-            files = node.instance.spill.files
-            await run(session, REFRESH)
-            assert node.instance.spill.files > files
-            assert await run(session, "SELECT n FROM v ORDER BY n") == await run(session, "SELECT n FROM p ORDER BY n")
-        assert node.instance.spill.used == node.instance.budget.statements == 0
+async def test_a_concurrent_refresh_finds_the_difference_in_files(node):
+    session = await prepared(node, VIEW)
+    for change in ("NULL WHERE id % 3 = 0", "-id WHERE id % 2 = 0", "NULL WHERE id % 5 = 0", "id"):
+        await run(session, f"UPDATE p SET n = {change}")
+        files = node.instance.spill.files
+        await run(session, REFRESH)
+        assert node.instance.spill.files > files
+        assert await run(session, "SELECT n FROM v ORDER BY n") == await run(session, "SELECT n FROM p ORDER BY n")
+    assert node.instance.spill.used == node.instance.budget.statements == 0
 
 
-async def test_the_tag_counts_the_changed_rows_however_many_a_rule_selects():
+async def test_the_tag_counts_the_changed_rows_however_many_a_rule_selects(node):
     definitions, statement, _ = CASES["a rule selects more rows than are changed"]
-    async with running_node() as node:
-        session = await prepared(node, definitions)
-        rows, tag = await session.execute(statement)
-        assert (len(rows), tag) == (ROWS, "INSERT 0 1")
-        counted = "INSERT INTO c VALUES (-1, 0); GET DIAGNOSTICS n = ROW_COUNT; ASSERT n = 1"
-        await run(session, f"DO $$DECLARE n int; BEGIN {counted}; END$$")
-        assert node.instance.spill.used == 0
+    session = await prepared(node, definitions)
+    rows, tag = await session.execute(statement)
+    assert (len(rows), tag) == (ROWS, "INSERT 0 1")
+    counted = "INSERT INTO c VALUES (-1, 0); GET DIAGNOSTICS n = ROW_COUNT; ASSERT n = 1"
+    await run(session, f"DO $$DECLARE n int; BEGIN {counted}; END$$")
+    assert node.instance.spill.used == 0
 
 
 def leave_little(node, monkeypatch):
@@ -167,12 +165,11 @@ def leave_little(node, monkeypatch):
         "CREATE PUBLICATION a FOR TABLE p",
     ],
 )
-async def test_what_cannot_go_to_a_file_is_refused_when_the_node_has_no_room(definitions, monkeypatch):
-    async with running_node() as node:
-        session = await prepared(node, definitions)
-        await run(session, f"UPDATE p SET id = {MIRRORED}")
-        leave_little(node, monkeypatch)
-        assert (await failure(session, f"UPDATE p SET id = {MIRRORED}")).sqlstate == "53200"
+async def test_what_cannot_go_to_a_file_is_refused_when_the_node_has_no_room(node, definitions, monkeypatch):
+    session = await prepared(node, definitions)
+    await run(session, f"UPDATE p SET id = {MIRRORED}")
+    leave_little(node, monkeypatch)
+    assert (await failure(session, f"UPDATE p SET id = {MIRRORED}")).sqlstate == "53200"
 
 
 @pytest.mark.interpreted

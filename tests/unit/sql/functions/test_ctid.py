@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.inprocess import failure, run, run_script, running_node, session_of
+from tests.inprocess import failure, run, run_script
 
 TABLES = {
     "digest": "CREATE TABLE t (id uuid PRIMARY KEY, n int);"
@@ -27,31 +27,27 @@ RANGES = (
 
 
 @pytest.mark.parametrize("kind", TABLES)
-async def test_a_copy_by_blocks_finds_a_block_and_is_refused(kind):
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, f"{TABLES[kind]}; ANALYZE t")
-        blocks = "SELECT relpages, pg_relation_size(oid) / 8192 FROM pg_class WHERE relname = 't'"
-        assert await run(session, blocks) == [(1, 1)]
-        for text in RANGES:
-            assert (await failure(session, text)).sqlstate == "0A000", text
+async def test_a_copy_by_blocks_finds_a_block_and_is_refused(session, kind):
+    await run_script(session, f"{TABLES[kind]}; ANALYZE t")
+    blocks = "SELECT relpages, pg_relation_size(oid) / 8192 FROM pg_class WHERE relname = 't'"
+    assert await run(session, blocks) == [(1, 1)]
+    for text in RANGES:
+        assert (await failure(session, text)).sqlstate == "0A000", text
 
 
 @pytest.mark.parametrize("kind", TABLES)
-async def test_rows_are_paged_compared_and_found_by_ctid(kind):
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, TABLES[kind])
-        places = [place for (place,) in await run(session, "SELECT ctid::text FROM t ORDER BY t.ctid")]
-        for condition, count in {
-            f"ctid > '{places[9]}'": 20,
-            f"'{places[9]}' < ctid": 20,
-            f"ctid >= '{places[9]}'": 21,
-            f"(0, ctid) > (0, '{places[9]}')": 20,
-            f"(0, ctid) < (0, '{places[9]}')": 9,
-            f"ctid IN ('{places[0]}', '{places[9]}')": 2,
-            "ctid = ANY (ARRAY(SELECT ctid FROM t LIMIT 3))": 3,
-            "ctid BETWEEN (SELECT min(ctid) FROM t) AND (SELECT max(ctid) FROM t)": 30,
-            "EXISTS (SELECT FROM t u WHERE u.n = t.n AND t.ctid < u.ctid)": 20,
-        }.items():
-            assert await run(session, f"SELECT count(*) FROM t WHERE {condition}") == [(count,)], condition
+async def test_rows_are_paged_compared_and_found_by_ctid(session, kind):
+    await run_script(session, TABLES[kind])
+    places = [place for (place,) in await run(session, "SELECT ctid::text FROM t ORDER BY t.ctid")]
+    for condition, count in {
+        f"ctid > '{places[9]}'": 20,
+        f"'{places[9]}' < ctid": 20,
+        f"ctid >= '{places[9]}'": 21,
+        f"(0, ctid) > (0, '{places[9]}')": 20,
+        f"(0, ctid) < (0, '{places[9]}')": 9,
+        f"ctid IN ('{places[0]}', '{places[9]}')": 2,
+        "ctid = ANY (ARRAY(SELECT ctid FROM t LIMIT 3))": 3,
+        "ctid BETWEEN (SELECT min(ctid) FROM t) AND (SELECT max(ctid) FROM t)": 30,
+        "EXISTS (SELECT FROM t u WHERE u.n = t.n AND t.ctid < u.ctid)": 20,
+    }.items():
+        assert await run(session, f"SELECT count(*) FROM t WHERE {condition}") == [(count,)], condition

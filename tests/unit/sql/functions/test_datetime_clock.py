@@ -8,11 +8,12 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.datetime import make
+from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.datetime.timezone import timezone_setting
 from tests.golden.calls import Settings, call, context
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 from tests.paths import ROOT
 
 NOON = 760_017_600_000_000  # 2024-01-31 12:00 UTC
@@ -33,17 +34,15 @@ def test_now_is_shown_in_the_session_zone() -> None:
 
 
 @pytest.mark.parametrize(("zone", "hours"), [("Etc/GMT-14", 14), ("Etc/GMT+12", -12)])
-async def test_current_values_follow_the_session_zone(zone: str, hours: int) -> None:
+async def test_current_values_follow_the_session_zone(session: Session, zone: str, hours: int) -> None:
     """At any time of day, one of the two zones has another date than UTC."""
     query = f"""
         SELECT current_date = wall::date, localtimestamp = wall, localtime = wall::time,
             current_time::time = wall::time, date_part('timezone_hour', current_time) = {hours},
             current_timestamp(0) = now()::timestamptz(0)
         FROM (SELECT now() AT TIME ZONE 'UTC' + interval '{hours} hours') t (wall)"""
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, f"SET timezone = '{zone}'")
-        assert await run(session, query) == [(True,) * 6]
+    await run(session, f"SET timezone = '{zone}'")
+    assert await run(session, query) == [(True,) * 6]
 
 
 @pytest.mark.parametrize(
@@ -99,10 +98,8 @@ def test_a_release_names_one_version_of_the_time_zones() -> None:
     assert f"\n{zones} " in (ROOT / "requirements.lock").read_text("utf-8")
 
 
-async def test_a_default_keeps_a_precision_of_zero() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (a timestamptz DEFAULT CURRENT_TIMESTAMP(0), b time DEFAULT LOCALTIME)")
-        shown = await run(session, "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef ORDER BY adnum")
-        assert shown == [("CURRENT_TIMESTAMP(0)",), ("LOCALTIME",)]
-        assert await run(session, "INSERT INTO t DEFAULT VALUES RETURNING a = date_trunc('second', a)") == [(True,)]
+async def test_a_default_keeps_a_precision_of_zero(session: Session) -> None:
+    await run(session, "CREATE TABLE t (a timestamptz DEFAULT CURRENT_TIMESTAMP(0), b time DEFAULT LOCALTIME)")
+    shown = await run(session, "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef ORDER BY adnum")
+    assert shown == [("CURRENT_TIMESTAMP(0)",), ("LOCALTIME",)]
+    assert await run(session, "INSERT INTO t DEFAULT VALUES RETURNING a = date_trunc('second', a)") == [(True,)]

@@ -7,7 +7,7 @@ import struct
 
 from shardforge.node import Node
 from tests.asynchronous import given_by
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import failure, run, session_of
 from tests.pairs import pair
 from tests.wire import TRUSTING, Wire, message, query, with_node
 
@@ -72,51 +72,47 @@ async def test_the_leader_answers_calls_from_any_node() -> None:
         assert await result(client, call(GET, number(70000))) == b"here"
 
 
-async def test_a_descriptor_that_only_reads_sees_what_there_was() -> None:
-    async with running_node() as node:
-        reader, writer = session_of(node), session_of(node)
-        await run(writer, "SELECT lo_from_bytea(70000, 'old')")
-        await run(reader, "BEGIN")
-        await run(reader, "SELECT lo_open(70000, 262144)")
-        await run(writer, "SELECT lo_put(70000, 0, 'new and longer')")
-        assert await run(reader, "SELECT loread(0, 100)") == [(b"old",)]
-        assert await run(reader, "SELECT lo_get(70000)") == [(b"new and longer",)]
-        await run(reader, "COMMIT")
-        assert (await failure(reader, "SELECT loread(0, 100)")).sqlstate == "42704"
+async def test_a_descriptor_that_only_reads_sees_what_there_was(node: Node) -> None:
+    reader, writer = session_of(node), session_of(node)
+    await run(writer, "SELECT lo_from_bytea(70000, 'old')")
+    await run(reader, "BEGIN")
+    await run(reader, "SELECT lo_open(70000, 262144)")
+    await run(writer, "SELECT lo_put(70000, 0, 'new and longer')")
+    assert await run(reader, "SELECT loread(0, 100)") == [(b"old",)]
+    assert await run(reader, "SELECT lo_get(70000)") == [(b"new and longer",)]
+    await run(reader, "COMMIT")
+    assert (await failure(reader, "SELECT loread(0, 100)")).sqlstate == "42704"
 
 
-async def test_who_writes_an_object_at_once_writes_one_after_the_other() -> None:
-    async with running_node() as node:
-        first, second = session_of(node), session_of(node)
-        await run(first, "SELECT lo_from_bytea(70000, '....')")
-        await run(first, "BEGIN")
-        await run(first, "SELECT lo_put(70000, 0, 'ab')")
-        waiting = asyncio.create_task(run(second, "SELECT lo_put(70000, 2, 'cd')"))
-        await run(first, "COMMIT")
-        await waiting
-        assert await run(first, "SELECT lo_get(70000)") == [(b"abcd",)]
+async def test_who_writes_an_object_at_once_writes_one_after_the_other(node: Node) -> None:
+    first, second = session_of(node), session_of(node)
+    await run(first, "SELECT lo_from_bytea(70000, '....')")
+    await run(first, "BEGIN")
+    await run(first, "SELECT lo_put(70000, 0, 'ab')")
+    waiting = asyncio.create_task(run(second, "SELECT lo_put(70000, 2, 'cd')"))
+    await run(first, "COMMIT")
+    await waiting
+    assert await run(first, "SELECT lo_get(70000)") == [(b"abcd",)]
 
 
-async def test_two_sessions_make_the_first_objects_of_a_database() -> None:
-    async with running_node() as node:
-        sessions = [session_of(node) for _ in range(4)]
-        made = await asyncio.gather(*(run(session, "SELECT lo_creat(-1)") for session in sessions))
-        assert len({oid for [(oid,)] in made}) == 4
-        assert await run(sessions[0], "SELECT count(*) FROM pg_largeobject_metadata") == [(4,)]
+async def test_two_sessions_make_the_first_objects_of_a_database(node: Node) -> None:
+    sessions = [session_of(node) for _ in range(4)]
+    made = await asyncio.gather(*(run(session, "SELECT lo_creat(-1)") for session in sessions))
+    assert len({oid for [(oid,)] in made}) == 4
+    assert await run(sessions[0], "SELECT count(*) FROM pg_largeobject_metadata") == [(4,)]
 
 
-async def test_others_have_their_turns_beside_a_large_object() -> None:
-    async with running_node() as node:
-        busy, other = session_of(node), session_of(node)
-        data = bytes(range(256)) * 40_000
-        task = asyncio.create_task(run(busy, "SELECT lo_from_bytea(70000, $1)", (data,)))
-        turns = 0
-        while not task.done():
-            await run(other, "SELECT 1")
-            await asyncio.sleep(0)
-            turns += 1
-        await task
-        assert turns > 20
-        assert await run(busy, "SELECT lo_get(70000)") == [(data,)]
-        assert await run(busy, "SELECT lo_unlink(70000)") == [(1,)]
-        assert await run(busy, "SELECT count(*) FROM pg_largeobject") == [(0,)]
+async def test_others_have_their_turns_beside_a_large_object(node: Node) -> None:
+    busy, other = session_of(node), session_of(node)
+    data = bytes(range(256)) * 40_000
+    task = asyncio.create_task(run(busy, "SELECT lo_from_bytea(70000, $1)", (data,)))
+    turns = 0
+    while not task.done():
+        await run(other, "SELECT 1")
+        await asyncio.sleep(0)
+        turns += 1
+    await task
+    assert turns > 20
+    assert await run(busy, "SELECT lo_get(70000)") == [(data,)]
+    assert await run(busy, "SELECT lo_unlink(70000)") == [(1,)]
+    assert await run(busy, "SELECT count(*) FROM pg_largeobject") == [(0,)]

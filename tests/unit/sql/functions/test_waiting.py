@@ -15,6 +15,7 @@ from tests.asynchronous import given_by
 from tests.inprocess import run as run_sql
 from tests.inprocess import running_node, session_of
 from tests.peers import until
+from tests.wire import connect
 
 
 class Timeless:
@@ -99,34 +100,28 @@ async def test_a_sequence_with_nothing_in_memory_is_waited_for(
     assert await run_sql(session, sql) == rows
 
 
-async def connect(node: Node) -> asyncpg.Connection:
-    host, port = node.address
-    return await asyncpg.connect(host=host, port=port, user="shardforge", database="shardforge")
-
-
-async def test_others_go_on_and_it_is_interrupted() -> None:
-    async with running_node() as node:
-        sleeper, other = await connect(node), await connect(node)
-        connections = node.server.connections
-        pid = await sleeper.fetchval("SELECT pg_backend_pid()")
-        for sql in ("SELECT pg_sleep(1000)", "SELECT 1 FROM pg_sleep_for('1 hour')"):
-            sleeping = asyncio.create_task(sleeper.fetch(sql))
-            await until(lambda: any(c.conversation and c.conversation.running for c in connections))
-            assert await other.fetchval("SELECT 6 * 7") == 42
-            assert not sleeping.done()
-            assert await other.fetchval("SELECT pg_cancel_backend($1)", pid)
-            with pytest.raises(asyncpg.QueryCanceledError, match="user request"):
-                await sleeping
-        await sleeper.execute("SET statement_timeout = 20")
-        with pytest.raises(asyncpg.QueryCanceledError, match="statement timeout"):
-            await sleeper.fetch("SELECT pg_sleep(1000)")
-        await sleeper.execute("SET statement_timeout = 0")
-        sleeping = asyncio.create_task(sleeper.fetch("SELECT pg_sleep(1000)"))
+async def test_others_go_on_and_it_is_interrupted(node: Node) -> None:
+    sleeper, other = await connect(node), await connect(node)
+    connections = node.server.connections
+    pid = await sleeper.fetchval("SELECT pg_backend_pid()")
+    for sql in ("SELECT pg_sleep(1000)", "SELECT 1 FROM pg_sleep_for('1 hour')"):
+        sleeping = asyncio.create_task(sleeper.fetch(sql))
         await until(lambda: any(c.conversation and c.conversation.running for c in connections))
-        assert await other.fetchval("SELECT pg_terminate_backend($1)", pid)
-        with pytest.raises(asyncpg.PostgresError, match="administrator command"):
+        assert await other.fetchval("SELECT 6 * 7") == 42
+        assert not sleeping.done()
+        assert await other.fetchval("SELECT pg_cancel_backend($1)", pid)
+        with pytest.raises(asyncpg.QueryCanceledError, match="user request"):
             await sleeping
-        await other.close()
+    await sleeper.execute("SET statement_timeout = 20")
+    with pytest.raises(asyncpg.QueryCanceledError, match="statement timeout"):
+        await sleeper.fetch("SELECT pg_sleep(1000)")
+    await sleeper.execute("SET statement_timeout = 0")
+    sleeping = asyncio.create_task(sleeper.fetch("SELECT pg_sleep(1000)"))
+    await until(lambda: any(c.conversation and c.conversation.running for c in connections))
+    assert await other.fetchval("SELECT pg_terminate_backend($1)", pid)
+    with pytest.raises(asyncpg.PostgresError, match="administrator command"):
+        await sleeping
+    await other.close()
 
 
 @pytest.mark.parametrize(
@@ -141,22 +136,19 @@ async def test_others_go_on_and_it_is_interrupted() -> None:
         ("SELECT a FROM t ORDER BY a LIMIT nextval('s')", 1),
     ],
 )
-async def test_an_expression_waits_anywhere_in_a_statement(sql: str, value: int) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_sql(session, "CREATE TABLE t AS SELECT generate_series(1, 3) AS a")
-        await run_sql(session, "CREATE SEQUENCE s")
-        assert await run_sql(session, sql) == [(value,)]
+async def test_an_expression_waits_anywhere_in_a_statement(session: Session, sql: str, value: int) -> None:
+    await run_sql(session, "CREATE TABLE t AS SELECT generate_series(1, 3) AS a")
+    await run_sql(session, "CREATE SEQUENCE s")
+    assert await run_sql(session, sql) == [(value,)]
 
 
-async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request() -> None:
-    async with running_node() as node:
-        holder, session, waits = session_of(node), session_of(node), node.instance.store.coordinator.waits
-        await run_sql(holder, "SELECT pg_advisory_lock(2)")
-        locking = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 3) g"
-        task = asyncio.create_task(run_sql(session, locking))
-        await until(lambda: len(waits) == 1 or task.done())
-        task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
-        assert await run_sql(holder, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") == [(1,)]
+async def test_a_wait_amid_an_aggregate_can_be_cancelled_and_leaves_no_request(node: Node) -> None:
+    holder, session, waits = session_of(node), session_of(node), node.instance.store.coordinator.waits
+    await run_sql(holder, "SELECT pg_advisory_lock(2)")
+    locking = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 3) g"
+    task = asyncio.create_task(run_sql(session, locking))
+    await until(lambda: len(waits) == 1 or task.done())
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert await run_sql(holder, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") == [(1,)]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.parse import parse
 from shardforge.sql.session.session import Session
+from tests.asynchronous import async_fixture
 from tests.inprocess import failure, run, run_prepared, run_script, running_node, session_of
 
 SCHEMA = """CREATE TABLE t (a int PRIMARY KEY, b text); CREATE TABLE f (a int CONSTRAINT key REFERENCES t);
@@ -69,70 +69,63 @@ PLACES = [
 ]
 
 
-@asynccontextmanager
-async def session_with_schema() -> AsyncIterator[Session]:
+@async_fixture
+async def session() -> AsyncIterator[Session]:
     async with running_node() as node:
         session = session_of(node)
         await run_script(session, SCHEMA)
         yield session
 
 
-async def test_clauses_that_are_not_supported_are_refused_by_name() -> None:
-    async with session_with_schema() as session:
-        for text, words in UNSUPPORTED.items():
-            error = await failure(session, text)
-            assert (error.sqlstate, error.message) == ("0A000", f"{words} is not supported"), text
+async def test_clauses_that_are_not_supported_are_refused_by_name(session: Session) -> None:
+    for text, words in UNSUPPORTED.items():
+        error = await failure(session, text)
+        assert (error.sqlstate, error.message) == ("0A000", f"{words} is not supported"), text
 
 
-async def test_clauses_that_postgresql_refuses_are_refused() -> None:
-    async with session_with_schema() as session:
-        assert {text: (await failure(session, text)).sqlstate for text in WRONG} == WRONG
+async def test_clauses_that_postgresql_refuses_are_refused(session: Session) -> None:
+    assert {text: (await failure(session, text)).sqlstate for text in WRONG} == WRONG
 
 
-async def test_a_clause_is_refused_wherever_it_stands() -> None:
-    async with session_with_schema() as session:
-        for place in PLACES:
-            with pytest.raises(DatabaseError, match="INDENT in XMLSERIALIZE"):
-                await run_script(session, place.replace("{}", INDENTED))
-            await session.fail()
+async def test_a_clause_is_refused_wherever_it_stands(session: Session) -> None:
+    for place in PLACES:
+        with pytest.raises(DatabaseError, match="INDENT in XMLSERIALIZE"):
+            await run_script(session, place.replace("{}", INDENTED))
+        await session.fail()
 
 
-async def test_a_routine_may_have_such_a_clause_in_a_branch_that_is_not_taken() -> None:
-    async with session_with_schema() as session:
-        body = f"BEGIN IF false THEN RETURN {INDENTED}; END IF; RETURN 'other'; END"
-        await run(session, f"{FUNCTION} LANGUAGE plpgsql AS $${body}$$")
-        assert await run(session, "SELECT g()") == [("other",)]
+async def test_a_routine_may_have_such_a_clause_in_a_branch_that_is_not_taken(session: Session) -> None:
+    body = f"BEGIN IF false THEN RETURN {INDENTED}; END IF; RETURN 'other'; END"
+    await run(session, f"{FUNCTION} LANGUAGE plpgsql AS $${body}$$")
+    assert await run(session, "SELECT g()") == [("other",)]
 
 
-async def test_definitions_that_were_stored_unchecked_are_still_read() -> None:
-    async with session_with_schema() as session:
-        for statement in parse(f"CREATE VIEW v AS SELECT {INDENTED}; CREATE MATERIALIZED VIEW m AS SELECT {INDENTED}"):
-            await run_prepared(session, session.prepare_parsed(statement))
-            await session.finish_implicit()
-        await run(session, "REFRESH MATERIALIZED VIEW m")
-        assert await run(session, "TABLE v UNION ALL TABLE m") == [("<a><b/></a>",)] * 2
+async def test_definitions_that_were_stored_unchecked_are_still_read(session: Session) -> None:
+    for statement in parse(f"CREATE VIEW v AS SELECT {INDENTED}; CREATE MATERIALIZED VIEW m AS SELECT {INDENTED}"):
+        await run_prepared(session, session.prepare_parsed(statement))
+        await session.finish_implicit()
+    await run(session, "REFRESH MATERIALIZED VIEW m")
+    assert await run(session, "TABLE v UNION ALL TABLE m") == [("<a><b/></a>",)] * 2
 
 
-async def test_a_column_definition_list_gives_its_collations() -> None:
-    async with session_with_schema() as session:
-        await run_script(
-            session,
-            """CREATE COLLATION german (provider = icu, locale = 'de'); CREATE VIEW v AS SELECT a FROM
-            json_to_recordset('[{"a": "Z"}, {"a": "a"}]') r (a text COLLATE german) ORDER BY a;
-            ALTER COLLATION german RENAME TO deutsch""",
-        )
-        assert await run(session, "TABLE v") == [("a",), ("Z",)]
-        assert "r(a text COLLATE deutsch)" in (await run(session, "SELECT pg_get_viewdef('v')"))[0][0]
+async def test_a_column_definition_list_gives_its_collations(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE COLLATION german (provider = icu, locale = 'de'); CREATE VIEW v AS SELECT a FROM
+        json_to_recordset('[{"a": "Z"}, {"a": "a"}]') r (a text COLLATE german) ORDER BY a;
+        ALTER COLLATION german RENAME TO deutsch""",
+    )
+    assert await run(session, "TABLE v") == [("a",), ("Z",)]
+    assert "r(a text COLLATE deutsch)" in (await run(session, "SELECT pg_get_viewdef('v')"))[0][0]
 
 
-async def test_a_collation_or_a_class_chooses_among_the_indexes_of_on_conflict() -> None:
-    async with session_with_schema() as session:
-        await run_script(
-            session,
-            """CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
-            CREATE UNIQUE INDEX ON t (b COLLATE blind); INSERT INTO t VALUES (1, 'Ann')""",
-        )
-        insert = "INSERT INTO t VALUES (2, '{}') ON CONFLICT (b {}) DO NOTHING RETURNING a"
-        assert await run(session, insert.format("ANN", "COLLATE blind")) == []
-        assert await run(session, insert.format("Ann", 'COLLATE "default" varchar_ops')) == []
-        assert (await failure(session, insert.format("ANN", 'COLLATE "default"'))).sqlstate == "23505"
+async def test_a_collation_or_a_class_chooses_among_the_indexes_of_on_conflict(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE UNIQUE INDEX ON t (b COLLATE blind); INSERT INTO t VALUES (1, 'Ann')""",
+    )
+    insert = "INSERT INTO t VALUES (2, '{}') ON CONFLICT (b {}) DO NOTHING RETURNING a"
+    assert await run(session, insert.format("ANN", "COLLATE blind")) == []
+    assert await run(session, insert.format("Ann", 'COLLATE "default" varchar_ops')) == []
+    assert (await failure(session, insert.format("ANN", 'COLLATE "default"'))).sqlstate == "23505"

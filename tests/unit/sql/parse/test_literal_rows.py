@@ -10,7 +10,7 @@ from shardforge.sql.parse import parse
 from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.parse.statements import value_lists
 from shardforge.sql.session.session import Session
-from tests.inprocess import failure, run, running_node, session_of
+from tests.inprocess import failure, run
 
 NUMBERS = ", ".join(map(str, range(1, 3000)))
 MIXED = "1, -2,  0, 2147483648, -2147483648 ,\n1.50, -.5e3, 'ä''b', '', NULL, true, False, 12345678901234567890, "
@@ -68,37 +68,33 @@ async def _answers(session: Session, sql: str) -> None:
     assert await run(session, sql.format(many="7, " * 5000)) == await run(session, sql.format(many="7, "))
 
 
-async def test_answers() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, n numeric(8, 2), s varchar(5), at date, b bigint)")
-        await run(session, "CREATE TABLE g (id int GENERATED ALWAYS AS IDENTITY, s text DEFAULT 'x')")
-        rows = ", ".join(f"({n}, {n}.256, 'a{n}', '2024-02-{n % 28 + 1}', {n})" for n in range(2000))
-        assert len(await run(session, f"INSERT INTO t VALUES {rows} RETURNING id")) == 2000
-        assert await run(session, "SELECT count(*), sum(n)::text, max(s), max(at)::text, sum(b)::text FROM t") == [
-            (2000, "1999520.00", "a999", "2024-02-28", "1999000")
-        ]
-        defaults = ", ".join(f"(DEFAULT, 'ä{n}')" for n in range(2000))
-        await run(session, f"INSERT INTO g VALUES {defaults}")
-        assert await run(session, "SELECT min(id), max(id), count(DISTINCT s) FROM g") == [(1, 2000, 2000)]
-        for condition in (
-            "id IN ({many} 9, -1)",
-            "id NOT IN ({many} 9)",
-            "id NOT IN ({many} 9, NULL)",
-            "id IN ({many} 9.0, 10000000000)",
-            "id IN ({many} '9')",
-            "n IN ({many} 11.26)",
-            "at IN ('today', '2024-02-01') OR id IN ({many} 3)",
-            "7 IN ({many} 7)",
-        ):
-            await _answers(session, f"SELECT count(*), min(id) FROM t WHERE {condition}")
-        joined = f"SELECT count(*), sum(a)::text, min(c) FROM (VALUES {rows}) v(a, x, c, d, e) JOIN t ON t.b = v.a"
-        assert await run(session, joined) == [(2000, "1999000", "a0")]
-        error = await failure(session, f"SELECT 1 FROM t WHERE id IN ({NUMBERS}, 'x')")
-        assert (error.sqlstate, error.position) == ("22P02", 32 + len(NUMBERS))
-        error = await failure(
-            session, f"INSERT INTO t (id, s) VALUES {', '.join(f'({n}, 1234567)' for n in range(999))}"
-        )
-        assert error.sqlstate == "22001"
-        error = await failure(session, f"INSERT INTO g VALUES {', '.join(f'({n}, 1)' for n in range(2000))}")
-        assert error.sqlstate == "428C9"
+async def test_answers(session: Session) -> None:
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, n numeric(8, 2), s varchar(5), at date, b bigint)")
+    await run(session, "CREATE TABLE g (id int GENERATED ALWAYS AS IDENTITY, s text DEFAULT 'x')")
+    rows = ", ".join(f"({n}, {n}.256, 'a{n}', '2024-02-{n % 28 + 1}', {n})" for n in range(2000))
+    assert len(await run(session, f"INSERT INTO t VALUES {rows} RETURNING id")) == 2000
+    assert await run(session, "SELECT count(*), sum(n)::text, max(s), max(at)::text, sum(b)::text FROM t") == [
+        (2000, "1999520.00", "a999", "2024-02-28", "1999000")
+    ]
+    defaults = ", ".join(f"(DEFAULT, 'ä{n}')" for n in range(2000))
+    await run(session, f"INSERT INTO g VALUES {defaults}")
+    assert await run(session, "SELECT min(id), max(id), count(DISTINCT s) FROM g") == [(1, 2000, 2000)]
+    for condition in (
+        "id IN ({many} 9, -1)",
+        "id NOT IN ({many} 9)",
+        "id NOT IN ({many} 9, NULL)",
+        "id IN ({many} 9.0, 10000000000)",
+        "id IN ({many} '9')",
+        "n IN ({many} 11.26)",
+        "at IN ('today', '2024-02-01') OR id IN ({many} 3)",
+        "7 IN ({many} 7)",
+    ):
+        await _answers(session, f"SELECT count(*), min(id) FROM t WHERE {condition}")
+    joined = f"SELECT count(*), sum(a)::text, min(c) FROM (VALUES {rows}) v(a, x, c, d, e) JOIN t ON t.b = v.a"
+    assert await run(session, joined) == [(2000, "1999000", "a0")]
+    error = await failure(session, f"SELECT 1 FROM t WHERE id IN ({NUMBERS}, 'x')")
+    assert (error.sqlstate, error.position) == ("22P02", 32 + len(NUMBERS))
+    error = await failure(session, f"INSERT INTO t (id, s) VALUES {', '.join(f'({n}, 1234567)' for n in range(999))}")
+    assert error.sqlstate == "22001"
+    error = await failure(session, f"INSERT INTO g VALUES {', '.join(f'({n}, 1)' for n in range(2000))}")
+    assert error.sqlstate == "428C9"

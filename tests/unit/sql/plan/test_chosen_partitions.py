@@ -9,12 +9,13 @@ from random import Random
 import pytest
 
 from shardforge.ids import TableId
+from shardforge.node import Node
 from shardforge.sql.catalog import partitioning
 from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning, PartitionMap
 from shardforge.sql.session.plan_cache.outline import PartitionPlans
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
-from tests.inprocess import failure, run, run_prepared, run_script, running_node, session_of
+from tests.inprocess import failure, run, run_prepared, run_script, session_of
 from tests.unit.sql.test_linear_statements import calls
 
 LOCKED = "SELECT relation::regclass::text FROM pg_locks WHERE locktype = 'relation' AND relation > 16000 ORDER BY 1"
@@ -52,70 +53,62 @@ CASES = (
 )
 
 
-async def test_a_statement_locks_only_the_partitions_that_it_needs() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, TREE)
-        for sql, rows, locked in CASES * 2:  # the second time, the cache has the plan
-            await run(session, "BEGIN")
-            assert await run(session, sql) == rows, sql
-            assert " ".join(name for (name,) in await run(session, LOCKED)) == locked, sql
-            await run(session, "ROLLBACK")
+async def test_a_statement_locks_only_the_partitions_that_it_needs(session: Session) -> None:
+    await run_script(session, TREE)
+    for sql, rows, locked in CASES * 2:  # the second time, the cache has the plan
+        await run(session, "BEGIN")
+        assert await run(session, sql) == rows, sql
+        assert " ".join(name for (name,) in await run(session, LOCKED)) == locked, sql
+        await run(session, "ROLLBACK")
 
 
-async def test_a_prepared_statement_follows_the_partitions() -> None:
-    async with running_node() as node:
-        session, other = session_of(node), session_of(node)
-        await run_script(session, TREE)
-        query = session.prepare("SELECT tableoid::regclass::text FROM t WHERE day = $1 AND kind = $2")
+async def test_a_prepared_statement_follows_the_partitions(session: Session, other: Session) -> None:
+    await run_script(session, TREE)
+    query = session.prepare("SELECT tableoid::regclass::text FROM t WHERE day = $1 AND kind = $2")
 
-        async def holders(day: int, kind: str) -> list[str]:
-            rows, _ = await run_prepared(session, query, (day, kind))
-            await session.finish_implicit()
-            return [name for (name,) in rows]
+    async def holders(day: int, kind: str) -> list[str]:
+        rows, _ = await run_prepared(session, query, (day, kind))
+        await session.finish_implicit()
+        return [name for (name,) in rows]
 
-        assert [await holders(21, "z"), await holders(11, "a")] == [[], ["t1"]]
-        assert (await failure(session, "INSERT INTO t VALUES (21, 'z')")).sqlstate == "23514"
-        await run(other, "CREATE TABLE t2z PARTITION OF t2 FOR VALUES IN ('z')")
-        await run(session, "INSERT INTO t VALUES (21, 'z')")
-        assert await holders(21, "z") == ["t2z"]
-        await run_script(other, "BEGIN; DROP TABLE t1; SELECT * FROM t WHERE day = 11; ROLLBACK")
-        assert await holders(11, "a") == ["t1"]
-        await run_script(
-            other,
-            "ALTER TABLE t DETACH PARTITION t3; UPDATE t3 SET day = 41;"
-            "ALTER TABLE t ATTACH PARTITION t3 FOR VALUES FROM (40) TO (50)",
-        )
-        assert [await holders(31, "a"), await holders(41, "a")] == [[], ["t3"]]
+    assert [await holders(21, "z"), await holders(11, "a")] == [[], ["t1"]]
+    assert (await failure(session, "INSERT INTO t VALUES (21, 'z')")).sqlstate == "23514"
+    await run(other, "CREATE TABLE t2z PARTITION OF t2 FOR VALUES IN ('z')")
+    await run(session, "INSERT INTO t VALUES (21, 'z')")
+    assert await holders(21, "z") == ["t2z"]
+    await run_script(other, "BEGIN; DROP TABLE t1; SELECT * FROM t WHERE day = 11; ROLLBACK")
+    assert await holders(11, "a") == ["t1"]
+    await run_script(
+        other,
+        "ALTER TABLE t DETACH PARTITION t3; UPDATE t3 SET day = 41;"
+        "ALTER TABLE t ATTACH PARTITION t3 FOR VALUES FROM (40) TO (50)",
+    )
+    assert [await holders(31, "a"), await holders(41, "a")] == [[], ["t3"]]
 
 
-async def test_ever_new_lists_end_in_one_plan_with_the_same_answers() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await _create(session, "p", "LIST", 10)
-        await run(session, "INSERT INTO p SELECT n, 0 FROM generate_series(0, 9) n")
-        assert node.instance is not None
-        for low in range(10):
-            for high in range(low + 1, 10):
-                found = await run(session, "SELECT day FROM p WHERE day IN ($1, $2)", (high, low))
-                assert found == [(low,), (high,)]
-        assert node.instance.telemetry.plans_made_for["partitions"] < 35
+async def test_ever_new_lists_end_in_one_plan_with_the_same_answers(node: Node, session: Session) -> None:
+    await _create(session, "p", "LIST", 10)
+    await run(session, "INSERT INTO p SELECT n, 0 FROM generate_series(0, 9) n")
+    assert node.instance is not None
+    for low in range(10):
+        for high in range(low + 1, 10):
+            found = await run(session, "SELECT day FROM p WHERE day IN ($1, $2)", (high, low))
+            assert found == [(low,), (high,)]
+    assert node.instance.telemetry.plans_made_for["partitions"] < 35
 
 
-async def test_plans_make_room_and_end_with_their_outline() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        assert node.instance is not None
-        node.instance.plans.partitions = PartitionPlans(2)
-        await _create(session, "p", "RANGE", 4)
-        for day in 0, 1, 2, 3, 0:
-            await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (day,))
-        outline = weakref.ref(session.prepare("INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING").outline)
-        assert len(outline().plans) == len(outline().numbers) == 2
-        await _create(session, "p", "RANGE", 5, first=4)
-        await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (4,))
-        assert outline() is None
-        assert await run(session, "SELECT count(*) FROM p") == [(5,)]
+async def test_plans_make_room_and_end_with_their_outline(node: Node, session: Session) -> None:
+    assert node.instance is not None
+    node.instance.plans.partitions = PartitionPlans(2)
+    await _create(session, "p", "RANGE", 4)
+    for day in 0, 1, 2, 3, 0:
+        await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (day,))
+    outline = weakref.ref(session.prepare("INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING").outline)
+    assert len(outline().plans) == len(outline().numbers) == 2
+    await _create(session, "p", "RANGE", 5, first=4)
+    await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (4,))
+    assert outline() is None
+    assert await run(session, "SELECT count(*) FROM p") == [(5,)]
 
 
 async def _create(session: Session, table: str, strategy: str, count: int, first: int = 0) -> None:
@@ -135,16 +128,15 @@ async def _use(session: Session, table: str) -> None:
 
 
 @pytest.mark.parametrize("strategy", ["RANGE", "LIST", "HASH"])
-async def test_statements_by_key_cost_the_same_among_few_and_many_partitions(strategy: str) -> None:
-    async with running_node() as node:
-        session, costs = session_of(node), []
-        for table, count in ("few", 3), ("many", 40):
-            await _create(session, table, strategy, count)
-            await _use(session, table)
-            cached = await calls(_use(session, table), "shardforge.sql")
-            await run(session, f"DROP TABLE {table}_{int(strategy == 'HASH')}")  # the row is in another one
-            costs.append((cached, await calls(_use(session, table), "shardforge.sql")))
-        assert all(many <= 1.2 * few for few, many in zip(*costs, strict=True)), costs
+async def test_statements_by_key_cost_the_same_among_few_and_many_partitions(node: Node, strategy: str) -> None:
+    session, costs = session_of(node), []
+    for table, count in ("few", 3), ("many", 40):
+        await _create(session, table, strategy, count)
+        await _use(session, table)
+        cached = await calls(_use(session, table), "shardforge.sql")
+        await run(session, f"DROP TABLE {table}_{int(strategy == 'HASH')}")  # the row is in another one
+        costs.append((cached, await calls(_use(session, table), "shardforge.sql")))
+    assert all(many <= 1.2 * few for few, many in zip(*costs, strict=True)), costs
 
 
 @pytest.mark.parametrize("strategy", [partitioning.RANGE, partitioning.LIST, partitioning.HASH])

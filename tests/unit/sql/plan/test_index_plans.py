@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 from shardforge.node import Node
 from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.parse import parse
 from shardforge.sql.plan.paths.indexed import needed_literals
-from tests.asynchronous import given_by
+from shardforge.sql.session.session import Session
+from tests.asynchronous import async_fixture
 from tests.inprocess import run, run_text, running_node, session_of
 
 SETUP = (
@@ -43,28 +43,22 @@ USED = {
 }
 
 
-def on_node(scenario: Callable[[Node], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            for statement in SETUP:
-                await run(session_of(node), statement)
-            await scenario(node)
-
-    asyncio.run(main())
+@async_fixture
+async def node() -> AsyncIterator[Node]:
+    async with running_node() as node:
+        for statement in SETUP:
+            await run(session_of(node), statement)
+        yield node
 
 
-@given_by(on_node)
-async def test_the_index_for_a_condition_is_read(node: Node) -> None:
-    session = session_of(node)
+async def test_the_index_for_a_condition_is_read(session: Session) -> None:
     for condition, index in USED.items():
         rows, _ = await run_text(session, f"EXPLAIN SELECT * FROM t WHERE {condition}")
         plan = "\n".join(str(row[0]) for row in rows)
         assert (f"using {index} on t" in plan) if index else ("Seq Scan" in plan), f"{condition}\n{plan}"
 
 
-@given_by(on_node)
-async def test_constants_of_indexes_are_not_lifted_out_of_a_text(node: Node) -> None:
-    session = session_of(node)
+async def test_constants_of_indexes_are_not_lifted_out_of_a_text(session: Session) -> None:
     for text, constants in {
         "SELECT id FROM t WHERE doc ->> $1 = $2": {0, 1},  # `dead` has both
         "SELECT id FROM t WHERE doc ->> $1 > $2": {0},
@@ -80,9 +74,7 @@ async def test_constants_of_indexes_are_not_lifted_out_of_a_text(node: Node) -> 
         assert await run(session, f"SELECT id FROM t WHERE doc ->> 'kind' = 'k{number}'") == [(number,)]
 
 
-@given_by(on_node)
-async def test_the_nearest_points_pass_the_condition_of_a_partial_index(node: Node) -> None:
-    session = session_of(node)
+async def test_the_nearest_points_pass_the_condition_of_a_partial_index(session: Session) -> None:
     await run(session, "CREATE TABLE p (id int PRIMARY KEY, at point, state text)")
     await run(session, "INSERT INTO p SELECT n, point(n, 0), (n % 10 = 0)::text FROM generate_series(1, 3000) n")
     await run(session, "CREATE INDEX ON p USING gist (at)")

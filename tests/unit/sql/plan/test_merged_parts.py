@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, run_script, running_node, session_of
+from tests.inprocess import run, run_script
 
 SCHEMA = """
 CREATE TABLE event (id int PRIMARY KEY, at int, who int) PARTITION BY HASH (id);
@@ -30,36 +30,30 @@ async def rows_read(session: Session) -> int:
     return int(count)
 
 
-async def test_parts_in_order_are_merged_and_only_their_first_rows_are_read() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, SCHEMA)
-        for query in QUERIES:
-            await run(session, "SET shardforge.planner_off = 'all'")
-            expected = await run(session, query)
-            await run(session, "RESET shardforge.planner_off")
-            before = await rows_read(session)
-            assert await run(session, query) == expected, query
-            assert await rows_read(session) - before < 200, query
+async def test_parts_in_order_are_merged_and_only_their_first_rows_are_read(session: Session) -> None:
+    await run_script(session, SCHEMA)
+    for query in QUERIES:
+        await run(session, "SET shardforge.planner_off = 'all'")
+        expected = await run(session, query)
+        await run(session, "RESET shardforge.planner_off")
+        before = await rows_read(session)
+        assert await run(session, query) == expected, query
+        assert await rows_read(session) - before < 200, query
 
 
-async def test_the_order_of_merged_parts_may_name_the_one_row_that_they_are_joined_to() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            f"""{SCHEMA} CREATE TABLE pin (id int PRIMARY KEY, who int); INSERT INTO pin VALUES (1, 7); ANALYZE""",
-        )
-        query = "SELECT e.id FROM pin p JOIN event e ON e.who = p.who WHERE p.id = 1 ORDER BY p.id, at, e.id LIMIT 3"
-        assert "Merge Append" in str(await run(session, f"EXPLAIN {query}"))
-        expected = sorted(range(7, 1201, 30), key=lambda n: (n * 7 % 400, n))[:3]
-        assert [row[0] for row in await run(session, query)] == expected
+async def test_the_order_of_merged_parts_may_name_the_one_row_that_they_are_joined_to(session: Session) -> None:
+    await run_script(
+        session,
+        f"""{SCHEMA} CREATE TABLE pin (id int PRIMARY KEY, who int); INSERT INTO pin VALUES (1, 7); ANALYZE""",
+    )
+    query = "SELECT e.id FROM pin p JOIN event e ON e.who = p.who WHERE p.id = 1 ORDER BY p.id, at, e.id LIMIT 3"
+    assert "Merge Append" in str(await run(session, f"EXPLAIN {query}"))
+    expected = sorted(range(7, 1201, 30), key=lambda n: (n * 7 % 400, n))[:3]
+    assert [row[0] for row in await run(session, query)] == expected
 
 
-async def test_exists_over_a_limit_that_leaves_no_row_is_false() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2);")
-        for limit, count in (("LIMIT 1", 2), ("LIMIT 0", 0), ("LIMIT 1 OFFSET 1", 0)):
-            query = f"SELECT id FROM t WHERE EXISTS (SELECT FROM t u WHERE u.id = t.id {limit})"
-            assert len(await run(session, query)) == count, limit
+async def test_exists_over_a_limit_that_leaves_no_row_is_false(session: Session) -> None:
+    await run_script(session, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2);")
+    for limit, count in (("LIMIT 1", 2), ("LIMIT 0", 0), ("LIMIT 1 OFFSET 1", 0)):
+        query = f"SELECT id FROM t WHERE EXISTS (SELECT FROM t u WHERE u.id = t.id {limit})"
+        assert len(await run(session, query)) == count, limit

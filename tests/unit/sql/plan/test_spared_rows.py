@@ -19,51 +19,45 @@ async def answer_and_rows_read(session: Session, query: str) -> tuple[list, int]
 
 
 @pytest.mark.parametrize("condition", ["tags @> '{7}'", "(a = 7 OR b = 57)"])
-async def test_a_tenant_in_the_primary_key_narrows_an_index_without_it(condition: str) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE t (tenant int, id int, tags int[], a int, b int, PRIMARY KEY (tenant, id));
-            INSERT INTO t SELECT n % 3, n, ARRAY[n % 50], n % 100, n % 100 FROM generate_series(1, 3000) n;
-            CREATE INDEX ON t USING gin (tags); CREATE INDEX ON t (a); CREATE INDEX ON t (b); ANALYZE""",
-        )
-        rows, read = await answer_and_rows_read(session, f"SELECT id, a FROM t WHERE tenant = 1 AND {condition}")
-        assert sorted(row[0] for row in rows) == [n for n in range(1, 3001) if n % 3 == 1 and n % 50 == 7]
-        assert read <= len(rows) + 60 * ("OR" in condition)  # the arms' entries count too
+async def test_a_tenant_in_the_primary_key_narrows_an_index_without_it(session: Session, condition: str) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE t (tenant int, id int, tags int[], a int, b int, PRIMARY KEY (tenant, id));
+        INSERT INTO t SELECT n % 3, n, ARRAY[n % 50], n % 100, n % 100 FROM generate_series(1, 3000) n;
+        CREATE INDEX ON t USING gin (tags); CREATE INDEX ON t (a); CREATE INDEX ON t (b); ANALYZE""",
+    )
+    rows, read = await answer_and_rows_read(session, f"SELECT id, a FROM t WHERE tenant = 1 AND {condition}")
+    assert sorted(row[0] for row in rows) == [n for n in range(1, 3001) if n % 3 == 1 and n % 50 == 7]
+    assert read <= len(rows) + 60 * ("OR" in condition)  # the arms' entries count too
 
 
-async def test_a_pattern_that_is_a_parameter_is_an_arm_of_a_union() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE t (id int PRIMARY KEY, path text UNIQUE, owner int);
-            INSERT INTO t SELECT n, 'p' || n, n FROM generate_series(1, 3000) n; CREATE INDEX ON t (owner); ANALYZE;
-            PREPARE found (text, int) AS SELECT count(path) FROM t WHERE path LIKE $1 OR owner = $2""",
-        )
-        rows, read = await answer_and_rows_read(session, "EXECUTE found('p299%', 5)")
-        assert (rows, read < 50) == ([(12,)], True)
-        assert (await answer_and_rows_read(session, "EXECUTE found('%299', 5)"))[0] == [(4,)]
+async def test_a_pattern_that_is_a_parameter_is_an_arm_of_a_union(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE t (id int PRIMARY KEY, path text UNIQUE, owner int);
+        INSERT INTO t SELECT n, 'p' || n, n FROM generate_series(1, 3000) n; CREATE INDEX ON t (owner); ANALYZE;
+        PREPARE found (text, int) AS SELECT count(path) FROM t WHERE path LIKE $1 OR owner = $2""",
+    )
+    rows, read = await answer_and_rows_read(session, "EXECUTE found('p299%', 5)")
+    assert (rows, read < 50) == ([(12,)], True)
+    assert (await answer_and_rows_read(session, "EXECUTE found('%299', 5)"))[0] == [(4,)]
 
 
-async def test_a_join_hashes_a_right_side_that_has_few_rows_for_these_values() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE room (id int PRIMARY KEY, site int); CREATE INDEX ON room (site);
-            CREATE TABLE booking (id int PRIMARY KEY, room int, state text);
-            INSERT INTO room SELECT n, CASE WHEN n <= 40 THEN 0 ELSE n END FROM generate_series(1, 100) n;
-            INSERT INTO booking SELECT n, n % 100 + 1, CASE WHEN n <= 20 THEN 'held' ELSE 'paid' END
-            FROM generate_series(1, 4000) n;
-            CREATE INDEX ON booking (room); CREATE INDEX ON booking (state); ANALYZE;
-            PREPARE found (int, text) AS
-            SELECT count(*) FROM room JOIN booking ON booking.room = room.id WHERE site = $1 AND state = $2""",
-        )
-        rows, read = await answer_and_rows_read(session, "EXECUTE found(0, 'held')")
-        assert (rows, read < 100) == ([(20,)], True)
-        assert (await answer_and_rows_read(session, "EXECUTE found(0, 'paid')"))[0] == [(1580,)]
+async def test_a_join_hashes_a_right_side_that_has_few_rows_for_these_values(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE room (id int PRIMARY KEY, site int); CREATE INDEX ON room (site);
+        CREATE TABLE booking (id int PRIMARY KEY, room int, state text);
+        INSERT INTO room SELECT n, CASE WHEN n <= 40 THEN 0 ELSE n END FROM generate_series(1, 100) n;
+        INSERT INTO booking SELECT n, n % 100 + 1, CASE WHEN n <= 20 THEN 'held' ELSE 'paid' END
+        FROM generate_series(1, 4000) n;
+        CREATE INDEX ON booking (room); CREATE INDEX ON booking (state); ANALYZE;
+        PREPARE found (int, text) AS
+        SELECT count(*) FROM room JOIN booking ON booking.room = room.id WHERE site = $1 AND state = $2""",
+    )
+    rows, read = await answer_and_rows_read(session, "EXECUTE found(0, 'held')")
+    assert (rows, read < 100) == ([(20,)], True)
+    assert (await answer_and_rows_read(session, "EXECUTE found(0, 'paid')"))[0] == [(1580,)]
 
 
 SEARCHES = {
@@ -98,14 +92,12 @@ async def test_a_text_search_parses_its_rows_again_only_where_the_index_cannot_t
             assert ([row[0] for row in rows], bool(parsed)) == (expected, is_checked), query
 
 
-async def test_a_join_does_not_hash_a_large_table_whose_size_is_not_known() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE account (id int PRIMARY KEY, balance int) WITH (autovacuum_enabled = false);
-            INSERT INTO account SELECT n, 1 FROM generate_series(1, 10000) n;
-            PREPARE total (int[]) AS SELECT sum(balance) FROM unnest($1) u (id) JOIN account USING (id)""",
-        )
-        keys = ",".join(map(str, range(1, 501)))
-        assert await answer_and_rows_read(session, f"EXECUTE total('{{{keys}}}')") == ([(500,)], 500)
+async def test_a_join_does_not_hash_a_large_table_whose_size_is_not_known(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE account (id int PRIMARY KEY, balance int) WITH (autovacuum_enabled = false);
+        INSERT INTO account SELECT n, 1 FROM generate_series(1, 10000) n;
+        PREPARE total (int[]) AS SELECT sum(balance) FROM unnest($1) u (id) JOIN account USING (id)""",
+    )
+    keys = ",".join(map(str, range(1, 501)))
+    assert await answer_and_rows_read(session, f"EXECUTE total('{{{keys}}}')") == ([(500,)], 500)

@@ -10,10 +10,13 @@ from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.replication import order
 from shardforge.sql.subscriptions import applier
 from shardforge.txn.feeds import change_watcher
+from tests.asynchronous import async_fixture
 from tests.unit.sql.replication.mirrors import mirror, rows
 
+both = async_fixture(mirror)
 
-async def test_every_replica_identity_and_layout_follows_random_transactions():
+
+async def test_every_replica_identity_and_layout_follows_random_transactions(both):
     chance = random.Random(7)
     shapes = {
         "keyed": "(a int PRIMARY KEY, b int, c json)",
@@ -27,25 +30,24 @@ async def test_every_replica_identity_and_layout_follows_random_transactions():
         "CREATE TABLE low PARTITION OF parted FOR VALUES FROM (0) TO (10);"
         "CREATE TABLE high PARTITION OF parted DEFAULT",
     }
-    async with mirror() as both:
-        for name, shape in shapes.items():
-            await both.at_both(f"CREATE TABLE {name} {shape}")
-            await both.source.execute(f"INSERT INTO {name} SELECT g, 0 FROM generate_series(0, 20, 3) g")
-        await both.subscribe()
-        for _ in range(25):
-            statements = []
-            for name in chance.choices(list(shapes), k=12):
-                a, other = chance.sample(range(20), 2)
-                statements += chance.choice(
-                    [
-                        [f"""INSERT INTO {name} VALUES ({a}, NULL, '{{"é": "\\n"}}') ON CONFLICT DO NOTHING"""],
-                        [f"UPDATE {name} SET b = {other} WHERE a % 4 = {a % 4}"],
-                        [f"DELETE FROM {name} WHERE a = {a}"],
-                        [f"DELETE FROM {name} WHERE a = {other}", f"UPDATE {name} SET a = {other} WHERE a = {a}"],
-                    ]
-                )
-            await both.source.execute(";".join(statements))
-        await both.same(*shapes)
+    for name, shape in shapes.items():
+        await both.at_both(f"CREATE TABLE {name} {shape}")
+        await both.source.execute(f"INSERT INTO {name} SELECT g, 0 FROM generate_series(0, 20, 3) g")
+    await both.subscribe()
+    for _ in range(25):
+        statements = []
+        for name in chance.choices(list(shapes), k=12):
+            a, other = chance.sample(range(20), 2)
+            statements += chance.choice(
+                [
+                    [f"""INSERT INTO {name} VALUES ({a}, NULL, '{{"é": "\\n"}}') ON CONFLICT DO NOTHING"""],
+                    [f"UPDATE {name} SET b = {other} WHERE a % 4 = {a % 4}"],
+                    [f"DELETE FROM {name} WHERE a = {a}"],
+                    [f"DELETE FROM {name} WHERE a = {other}", f"UPDATE {name} SET a = {other} WHERE a = {a}"],
+                ]
+            )
+        await both.source.execute(";".join(statements))
+    await both.same(*shapes)
 
 
 @pytest.mark.interpreted
@@ -75,70 +77,64 @@ async def test_a_unique_value_is_given_up_before_another_row_takes_it_also_witho
         await both.same("t")
 
 
-async def test_a_row_filter_and_a_column_list_hold_for_the_copy_and_for_changes():
-    async with mirror() as both:
-        await both.at_both("CREATE TABLE t (id int PRIMARY KEY, shown text, secret text DEFAULT 'none')")
-        await both.source.execute("INSERT INTO t VALUES (1, 'a', 's'), (11, 'b', 's'), (12, 'c', 's')")
-        await both.subscribe("FOR TABLE t (id, shown) WHERE (id > 10)")
-        assert await rows(both.copy, "t") == ["(11,b,none)", "(12,c,none)"]
-        await both.source.execute("UPDATE t SET id = 13 WHERE id = 1; UPDATE t SET id = 2 WHERE id = 11")
-        await both.caught_up()  # these changes name the column as it is now
-        await both.at_both("ALTER TABLE t RENAME id TO key")
-        await both.source.execute("INSERT INTO t VALUES (3, 'd'), (14, 'e')")
-        await both.caught_up()
-        assert await rows(both.copy, "t") == ["(12,c,none)", "(13,a,none)", "(14,e,none)"]
+async def test_a_row_filter_and_a_column_list_hold_for_the_copy_and_for_changes(both):
+    await both.at_both("CREATE TABLE t (id int PRIMARY KEY, shown text, secret text DEFAULT 'none')")
+    await both.source.execute("INSERT INTO t VALUES (1, 'a', 's'), (11, 'b', 's'), (12, 'c', 's')")
+    await both.subscribe("FOR TABLE t (id, shown) WHERE (id > 10)")
+    assert await rows(both.copy, "t") == ["(11,b,none)", "(12,c,none)"]
+    await both.source.execute("UPDATE t SET id = 13 WHERE id = 1; UPDATE t SET id = 2 WHERE id = 11")
+    await both.caught_up()  # these changes name the column as it is now
+    await both.at_both("ALTER TABLE t RENAME id TO key")
+    await both.source.execute("INSERT INTO t VALUES (3, 'd'), (14, 'e')")
+    await both.caught_up()
+    assert await rows(both.copy, "t") == ["(12,c,none)", "(13,a,none)", "(14,e,none)"]
 
 
-async def test_partitions_go_out_as_their_root_and_into_other_partitions():
-    async with mirror() as both:
-        await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b text) PARTITION BY LIST (a)")
-        await both.copy.execute("CREATE TABLE rest PARTITION OF t DEFAULT")
-        await both.source.execute(
-            "CREATE TABLE one (b text, a int NOT NULL); ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1);"
-            "INSERT INTO t VALUES (1, 'x')"
-        )
-        await both.subscribe("FOR TABLE t WITH (publish_via_partition_root)")
-        await both.source.execute("CREATE TABLE two PARTITION OF t FOR VALUES IN (2); UPDATE t SET a = 2")
-        await both.same("t")
-        await both.source.execute("TRUNCATE t; INSERT INTO t VALUES (1, 'y')")
-        await both.same("t")
+async def test_partitions_go_out_as_their_root_and_into_other_partitions(both):
+    await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b text) PARTITION BY LIST (a)")
+    await both.copy.execute("CREATE TABLE rest PARTITION OF t DEFAULT")
+    await both.source.execute(
+        "CREATE TABLE one (b text, a int NOT NULL); ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1);"
+        "INSERT INTO t VALUES (1, 'x')"
+    )
+    await both.subscribe("FOR TABLE t WITH (publish_via_partition_root)")
+    await both.source.execute("CREATE TABLE two PARTITION OF t FOR VALUES IN (2); UPDATE t SET a = 2")
+    await both.same("t")
+    await both.source.execute("TRUNCATE t; INSERT INTO t VALUES (1, 'y')")
+    await both.same("t")
 
 
-async def test_a_truncate_cascades_into_the_partitions_of_a_table_with_a_foreign_key():
-    async with mirror() as both:
-        await both.at_both(
-            "CREATE TABLE t (a int PRIMARY KEY); CREATE TABLE child (a int REFERENCES t) PARTITION BY LIST (a);"
-            "CREATE TABLE part PARTITION OF child DEFAULT"
-        )
-        await both.source.execute("INSERT INTO t VALUES (1); INSERT INTO child VALUES (1)")
-        await both.subscribe()
-        await both.source.execute("TRUNCATE t CASCADE")
-        await both.same("t", "child")
+async def test_a_truncate_cascades_into_the_partitions_of_a_table_with_a_foreign_key(both):
+    await both.at_both(
+        "CREATE TABLE t (a int PRIMARY KEY); CREATE TABLE child (a int REFERENCES t) PARTITION BY LIST (a);"
+        "CREATE TABLE part PARTITION OF child DEFAULT"
+    )
+    await both.source.execute("INSERT INTO t VALUES (1); INSERT INTO child VALUES (1)")
+    await both.subscribe()
+    await both.source.execute("TRUNCATE t CASCADE")
+    await both.same("t", "child")
 
 
-async def test_old_changes_are_read_by_the_definitions_of_their_time():
-    async with mirror() as both:
-        await both.at_both(
-            "CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TABLE t (a int PRIMARY KEY, b mood, c int)"
-        )
-        await both.at_both("CREATE TABLE child (a int REFERENCES t); CREATE TABLE gone (a int)")
-        await both.subscribe()
-        await both.copy.execute("ALTER SUBSCRIPTION s DISABLE")
-        await both.copy.execute("ALTER TABLE t ADD d int")
-        for text in (
-            "INSERT INTO t VALUES (1, 'sad', 1); INSERT INTO child VALUES (1)",
-            "TRUNCATE t, child; INSERT INTO t VALUES (2, 'sad', 2)",
-            "ALTER TABLE t ADD d int; INSERT INTO t VALUES (3, 'glad', 3, 3)",
-            "ALTER TABLE t ALTER c TYPE bigint",
-            "ALTER TABLE t ALTER d TYPE bigint; UPDATE t SET d = 4 WHERE a = 3",
-            "INSERT INTO gone VALUES (5)",
-            "DROP TABLE gone; ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'; ALTER TABLE t DROP c",
-        ):
-            await both.source.execute(text)
-        await both.copy.execute("ALTER SUBSCRIPTION s ENABLE")
-        await both.caught_up()
-        assert await rows(both.copy, "t") == ["(2,sad,2,)", "(3,glad,3,4)"]
-        assert (await rows(both.copy, "child"), await rows(both.copy, "gone")) == ([], ["(5)"])
+async def test_old_changes_are_read_by_the_definitions_of_their_time(both):
+    await both.at_both("CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TABLE t (a int PRIMARY KEY, b mood, c int)")
+    await both.at_both("CREATE TABLE child (a int REFERENCES t); CREATE TABLE gone (a int)")
+    await both.subscribe()
+    await both.copy.execute("ALTER SUBSCRIPTION s DISABLE")
+    await both.copy.execute("ALTER TABLE t ADD d int")
+    for text in (
+        "INSERT INTO t VALUES (1, 'sad', 1); INSERT INTO child VALUES (1)",
+        "TRUNCATE t, child; INSERT INTO t VALUES (2, 'sad', 2)",
+        "ALTER TABLE t ADD d int; INSERT INTO t VALUES (3, 'glad', 3, 3)",
+        "ALTER TABLE t ALTER c TYPE bigint",
+        "ALTER TABLE t ALTER d TYPE bigint; UPDATE t SET d = 4 WHERE a = 3",
+        "INSERT INTO gone VALUES (5)",
+        "DROP TABLE gone; ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'; ALTER TABLE t DROP c",
+    ):
+        await both.source.execute(text)
+    await both.copy.execute("ALTER SUBSCRIPTION s ENABLE")
+    await both.caught_up()
+    assert await rows(both.copy, "t") == ["(2,sad,2,)", "(3,glad,3,4)"]
+    assert (await rows(both.copy, "child"), await rows(both.copy, "gone")) == ([], ["(5)"])
 
 
 async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
@@ -172,26 +168,24 @@ async def test_a_backlog_on_disk_goes_on_across_new_storages(monkeypatch):
         await both.same("t", "emptied")
 
 
-async def test_identity_and_generated_columns_are_the_subscribers_own_affair():
-    async with mirror() as both:
-        await both.at_both(
-            "CREATE TABLE t (a int PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY,"
-            " g int GENERATED ALWAYS AS (2 * a) STORED,"
-            """ "Odd name" char(3), bits bit(2), list int[])"""
-        )
-        await both.source.execute("""INSERT INTO t (a, "Odd name", bits, list) VALUES (1, 'x', '10', '{{1},{2}}')""")
-        await both.subscribe()
-        await both.source.execute("UPDATE t SET n = DEFAULT; INSERT INTO t (a) VALUES (2)")
-        await both.same("t")
+async def test_identity_and_generated_columns_are_the_subscribers_own_affair(both):
+    await both.at_both(
+        "CREATE TABLE t (a int PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY,"
+        " g int GENERATED ALWAYS AS (2 * a) STORED,"
+        """ "Odd name" char(3), bits bit(2), list int[])"""
+    )
+    await both.source.execute("""INSERT INTO t (a, "Odd name", bits, list) VALUES (1, 'x', '10', '{{1},{2}}')""")
+    await both.subscribe()
+    await both.source.execute("UPDATE t SET n = DEFAULT; INSERT INTO t (a) VALUES (2)")
+    await both.same("t")
 
 
-async def test_rows_are_found_by_keys_of_an_extensions_type():
-    async with mirror() as both:
-        await both.at_both("CREATE EXTENSION ltree; CREATE EXTENSION citext")
-        await both.at_both("CREATE TABLE t (path ltree, name citext, list ltree[], n int, PRIMARY KEY (path, name))")
-        await both.at_both("CREATE TABLE loose (path ltree PRIMARY KEY DEFERRABLE, n int)")
-        await both.source.execute("ALTER TABLE loose REPLICA IDENTITY FULL; INSERT INTO loose VALUES ('a.b', 1)")
-        await both.source.execute("INSERT INTO t VALUES ('a.b', 'x', '{a}', 1), ('a.c', 'y', '{}', 1)")
-        await both.subscribe()
-        await both.source.execute("UPDATE t SET n = 2; DELETE FROM t WHERE name = 'Y'; UPDATE loose SET n = 2")
-        await both.same("t", "loose")
+async def test_rows_are_found_by_keys_of_an_extensions_type(both):
+    await both.at_both("CREATE EXTENSION ltree; CREATE EXTENSION citext")
+    await both.at_both("CREATE TABLE t (path ltree, name citext, list ltree[], n int, PRIMARY KEY (path, name))")
+    await both.at_both("CREATE TABLE loose (path ltree PRIMARY KEY DEFERRABLE, n int)")
+    await both.source.execute("ALTER TABLE loose REPLICA IDENTITY FULL; INSERT INTO loose VALUES ('a.b', 1)")
+    await both.source.execute("INSERT INTO t VALUES ('a.b', 'x', '{a}', 1), ('a.c', 'y', '{}', 1)")
+    await both.subscribe()
+    await both.source.execute("UPDATE t SET n = 2; DELETE FROM t WHERE name = 'Y'; UPDATE loose SET n = 2")
+    await both.same("t", "loose")

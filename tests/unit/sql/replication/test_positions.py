@@ -13,7 +13,6 @@ from shardforge.sql.catalog.replication.row_positions import ROOM, SPARE, Positi
 from shardforge.sql.catalog.replication.slots import Slot, decode_slot
 from shardforge.sql.replication import decoder, pgoutput
 from shardforge.txn.feeds import feed
-from tests.pairs import pair
 from tests.unit.sql.replication.streams import CREATE, replicating, sent, start
 
 NOW = 1_800_000_000_000_000
@@ -68,41 +67,39 @@ def test_a_slot_of_the_previous_release_goes_on_behind_the_rows_that_it_has_sent
     assert numbered(count, NOW + 1000, 2) == [NOW + 1, NOW + 2]
 
 
-async def test_a_consumer_that_confirms_a_row_gets_its_transaction_again_with_the_same_positions(monkeypatch):
-    async with pair() as both:
-        client, here, there = await both.connect(), both.node.address[1], both.port
-        await client.execute("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE); CREATE PUBLICATION p FOR TABLE t")
-        await client.execute(CREATE)
-        await client.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 20) g")
-        await client.execute("UPDATE t SET a = a + 1; DELETE FROM t WHERE a < 9")
-        await client.execute("INSERT INTO t SELECT g, g FROM generate_series(101, 130) g")
-        first, second, third = whole = await sent(here, client)
-        every = [position for one in whole for position in one.positions]
-        assert every == sorted(set(every))
-        for module in (feed, decoder):  # the transactions are large ones from here on
-            monkeypatch.setattr(module, "BATCH", 7)
-        assert await sent(there, client, position=second.end, confirm=first.end) == [third]
-        assert await sent(here, client, confirm=second.positions[-1] + 1) == [second, third]
-        assert await sent(there, client, position=second.positions[3], confirm=second.end) == [second, third]
-        assert await sent(here, client, position=third.end - 1) == [third]  # release 0.3.0 gave its rows this position
+async def test_a_consumer_that_confirms_a_row_gets_its_transaction_again_with_the_same_positions(both, monkeypatch):
+    client, here, there = await both.connect(), both.node.address[1], both.port
+    await client.execute("CREATE TABLE t (a int PRIMARY KEY, b int UNIQUE); CREATE PUBLICATION p FOR TABLE t")
+    await client.execute(CREATE)
+    await client.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 20) g")
+    await client.execute("UPDATE t SET a = a + 1; DELETE FROM t WHERE a < 9")
+    await client.execute("INSERT INTO t SELECT g, g FROM generate_series(101, 130) g")
+    first, second, third = whole = await sent(here, client)
+    every = [position for one in whole for position in one.positions]
+    assert every == sorted(set(every))
+    for module in (feed, decoder):  # the transactions are large ones from here on
+        monkeypatch.setattr(module, "BATCH", 7)
+    assert await sent(there, client, position=second.end, confirm=first.end) == [third]
+    assert await sent(here, client, confirm=second.positions[-1] + 1) == [second, third]
+    assert await sent(there, client, position=second.positions[3], confirm=second.end) == [second, third]
+    assert await sent(here, client, position=third.end - 1) == [third]  # release 0.3.0 gave its rows this position
 
 
 @pytest.mark.parametrize("case", ["plain", "no room"])
-async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(monkeypatch, case):
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute("CREATE TABLE t (a text); CREATE PUBLICATION p FOR TABLE t")
-        await client.execute(CREATE)
-        await client.execute("INSERT INTO t VALUES ('first')")
-        await client.execute("INSERT INTO t VALUES ('second')")
-        if case == "no room":
-            take = Positions.take
-            monkeypatch.setattr(Positions, "take", lambda self, commit, _: take(self, commit, 2 * ROOM))
-        first, second = await sent(both.port, client)
-        await sent(both.port, client, confirm=first.end)
-        assert (second.positions[0] < SPARE) == (case == "no room")
-        assert await client.fetchval("SELECT restart_lsn FROM pg_replication_slots") <= second.positions[0]
-        assert await sent(both.port, client) == [second]
+async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(both, monkeypatch, case):
+    client = await both.connect()
+    await client.execute("CREATE TABLE t (a text); CREATE PUBLICATION p FOR TABLE t")
+    await client.execute(CREATE)
+    await client.execute("INSERT INTO t VALUES ('first')")
+    await client.execute("INSERT INTO t VALUES ('second')")
+    if case == "no room":
+        take = Positions.take
+        monkeypatch.setattr(Positions, "take", lambda self, commit, _: take(self, commit, 2 * ROOM))
+    first, second = await sent(both.port, client)
+    await sent(both.port, client, confirm=first.end)
+    assert (second.positions[0] < SPARE) == (case == "no room")
+    assert await client.fetchval("SELECT restart_lsn FROM pg_replication_slots") <= second.positions[0]
+    assert await sent(both.port, client) == [second]
 
 
 async def forever(*_):
@@ -110,37 +107,35 @@ async def forever(*_):
     yield
 
 
-async def test_a_keepalive_before_the_first_transaction_does_not_name_those_that_were_passed_over(monkeypatch):
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
-        created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
-        await client.execute("INSERT INTO t VALUES (1)")
-        monkeypatch.setattr(decoder.Decoder, "messages", forever)
-        with await replicating(both.port) as consumer:
-            await consumer.rows(start(await client.fetchval("SELECT pg_current_wal_lsn()")))
-            messages = []
-            while not messages:
-                messages = await consumer.receive(1)
-            assert pgoutput.read_keepalive(messages[0])[0] == created
+async def test_a_keepalive_before_the_first_transaction_does_not_name_those_that_were_passed_over(both, monkeypatch):
+    client = await both.connect()
+    await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
+    created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
+    await client.execute("INSERT INTO t VALUES (1)")
+    monkeypatch.setattr(decoder.Decoder, "messages", forever)
+    with await replicating(both.port) as consumer:
+        await consumer.rows(start(await client.fetchval("SELECT pg_current_wal_lsn()")))
+        messages = []
+        while not messages:
+            messages = await consumer.receive(1)
+        assert pgoutput.read_keepalive(messages[0])[0] == created
 
 
-async def test_a_keepalive_amid_a_transaction_does_not_name_unconfirmed_ones(monkeypatch):
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
-        created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
-        await client.execute("INSERT INTO t VALUES (1)")
-        await client.execute("INSERT INTO t VALUES (2); TRUNCATE t")
-        monkeypatch.setattr(decoder.Decoder, "_send_new_rows", forever)
-        with await replicating(both.port) as consumer:
-            await consumer.rows(start())
-            inserts, keepalives = 0, []
-            while not keepalives:
-                consumer.send(pgoutput.status(0, 0, 0, answer=True))
-                for message in await consumer.receive(0.05):
-                    if message[0] != pgoutput.KEEPALIVE:
-                        inserts += message[pgoutput.DATA_HEADER] == pgoutput.INSERT
-                    elif inserts == 2:
-                        keepalives.append(pgoutput.read_keepalive(message)[0])
-            assert keepalives[0] == created
+async def test_a_keepalive_amid_a_transaction_does_not_name_unconfirmed_ones(both, monkeypatch):
+    client = await both.connect()
+    await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
+    created = await client.fetchval("SELECT lsn FROM pg_create_logical_replication_slot('s', 'pgoutput')")
+    await client.execute("INSERT INTO t VALUES (1)")
+    await client.execute("INSERT INTO t VALUES (2); TRUNCATE t")
+    monkeypatch.setattr(decoder.Decoder, "_send_new_rows", forever)
+    with await replicating(both.port) as consumer:
+        await consumer.rows(start())
+        inserts, keepalives = 0, []
+        while not keepalives:
+            consumer.send(pgoutput.status(0, 0, 0, answer=True))
+            for message in await consumer.receive(0.05):
+                if message[0] != pgoutput.KEEPALIVE:
+                    inserts += message[pgoutput.DATA_HEADER] == pgoutput.INSERT
+                elif inserts == 2:
+                    keepalives.append(pgoutput.read_keepalive(message)[0])
+        assert keepalives[0] == created

@@ -30,40 +30,38 @@ def test_a_message_of_a_consumer_is_a_status_or_feedback():
             pgoutput.read_status(wrong)
 
 
-async def test_each_copy_data_of_a_replication_connection_is_one_message():
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute("CREATE PUBLICATION p")
-        await client.execute(CREATE)
-        with await replicating(both.port) as consumer:
-            await consumer.rows(START)
-            # The node shares this event loop, so it reads them together. Feedback was shorter before PostgreSQL 10.
-            for message in (
-                pgoutput.status(1, 0, 0, answer=False),
-                b"h" + bytes(16),
-                pgoutput.status(2, 0, 0, answer=False),
-            ):
-                consumer.send(message)
-            await eventually(lambda: client.fetchval("SELECT write_lsn::text FROM pg_stat_replication"), "0/2")
+async def test_each_copy_data_of_a_replication_connection_is_one_message(both):
+    client = await both.connect()
+    await client.execute("CREATE PUBLICATION p")
+    await client.execute(CREATE)
+    with await replicating(both.port) as consumer:
+        await consumer.rows(START)
+        # The node shares this event loop, so it reads them together. Feedback was shorter before PostgreSQL 10.
+        for message in (
+            pgoutput.status(1, 0, 0, answer=False),
+            b"h" + bytes(16),
+            pgoutput.status(2, 0, 0, answer=False),
+        ):
+            consumer.send(message)
+        await eventually(lambda: client.fetchval("SELECT write_lsn::text FROM pg_stat_replication"), "0/2")
 
 
 @pytest.mark.parametrize(
     ("options", "first"), [("-cwal_sender_timeout=300", "SELECT"), ("", "SET wal_sender_timeout = 300")]
 )
-async def test_a_silent_consumer_is_ended_after_its_own_timeout(options, first):
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute("CREATE PUBLICATION p; SELECT pg_create_logical_replication_slot('never', 'pgoutput')")
-        await client.execute(CREATE)
-        with (
-            await replicating(both.port, options="-cwal_sender_timeout=0") as patient,
-            await replicating(both.port, options=options) as silent,
-        ):
-            await patient.rows(start(slot="never"))
-            await silent.rows(first)
-            await silent.rows(START)
-            streaming = "(SELECT slot_name FROM pg_replication_slots WHERE active)"
-            await eventually(lambda: rows(client, streaming), ["(never)"])
+async def test_a_silent_consumer_is_ended_after_its_own_timeout(both, options, first):
+    client = await both.connect()
+    await client.execute("CREATE PUBLICATION p; SELECT pg_create_logical_replication_slot('never', 'pgoutput')")
+    await client.execute(CREATE)
+    with (
+        await replicating(both.port, options="-cwal_sender_timeout=0") as patient,
+        await replicating(both.port, options=options) as silent,
+    ):
+        await patient.rows(start(slot="never"))
+        await silent.rows(first)
+        await silent.rows(START)
+        streaming = "(SELECT slot_name FROM pg_replication_slots WHERE active)"
+        await eventually(lambda: rows(client, streaming), ["(never)"])
 
 
 async def test_a_slot_that_falls_behind_is_warned_of_and_given_up(monkeypatch, caplog):
@@ -90,19 +88,18 @@ async def test_a_slot_does_not_fill_a_disk(monkeypatch):
         await eventually(lambda: client.fetchval("SELECT wal_status FROM pg_replication_slots"), "lost")
 
 
-async def test_one_session_at_a_time_has_a_slot_and_a_temporary_one_ends_with_it():
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute(f"CREATE PUBLICATION p; {CREATE}")
-        with await replicating(both.node.address[1]) as first, await replicating(both.port) as second:
-            await first.rows("CREATE_REPLICATION_SLOT brief TEMPORARY LOGICAL pgoutput")
-            await first.rows(START)
-            assert await sqlstate_of(second.rows(START)) == "55006"
-            assert await rows(client, "(SELECT slot_name, active FROM pg_replication_slots)") == ["(brief,t)", "(s,t)"]
-            assert await client.fetchval("SELECT state FROM pg_stat_replication") == "streaming"
-            first.close()
-            await second.rows("DROP_REPLICATION_SLOT s WAIT")
-            await eventually(lambda: rows(client, "pg_replication_slots"), [])
+async def test_one_session_at_a_time_has_a_slot_and_a_temporary_one_ends_with_it(both):
+    client = await both.connect()
+    await client.execute(f"CREATE PUBLICATION p; {CREATE}")
+    with await replicating(both.node.address[1]) as first, await replicating(both.port) as second:
+        await first.rows("CREATE_REPLICATION_SLOT brief TEMPORARY LOGICAL pgoutput")
+        await first.rows(START)
+        assert await sqlstate_of(second.rows(START)) == "55006"
+        assert await rows(client, "(SELECT slot_name, active FROM pg_replication_slots)") == ["(brief,t)", "(s,t)"]
+        assert await client.fetchval("SELECT state FROM pg_stat_replication") == "streaming"
+        first.close()
+        await second.rows("DROP_REPLICATION_SLOT s WAIT")
+        await eventually(lambda: rows(client, "pg_replication_slots"), [])
 
 
 async def test_a_wrong_command_gets_its_error_and_the_connection_goes_on():
@@ -132,25 +129,24 @@ async def test_a_wrong_command_gets_its_error_and_the_connection_goes_on():
         assert await sqlstate_of(client.execute("SET ROLE ann; SELECT pg_drop_replication_slot('s')")) == "42501"
 
 
-async def test_a_snapshot_is_shared_with_another_node_while_its_transaction_lasts():
-    async with pair() as both:
-        exporter, writer, reader = await both.connect_to_leader(), await both.connect(), await both.connect()
-        await writer.execute("CREATE TABLE t AS SELECT 1 AS a")
-        await exporter.execute("BEGIN")
-        adopt = f"SET TRANSACTION SNAPSHOT '{await exporter.fetchval('SELECT pg_export_snapshot()')}'"
-        await writer.execute("UPDATE t SET a = 2")
-        await reader.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {adopt}")
-        assert await rows(reader, "t") == ["(1)"]
-        assert await sqlstate_of(reader.execute("UPDATE t SET a = 3")) == "40001"
-        for before, sqlstate in (("", "0A000"), ("ISOLATION LEVEL SERIALIZABLE; TABLE t", "25001")):
-            await reader.execute("ROLLBACK")
-            assert await sqlstate_of(reader.execute(f"BEGIN {before}; {adopt}")) == sqlstate
+async def test_a_snapshot_is_shared_with_another_node_while_its_transaction_lasts(both):
+    exporter, writer, reader = await both.connect_to_leader(), await both.connect(), await both.connect()
+    await writer.execute("CREATE TABLE t AS SELECT 1 AS a")
+    await exporter.execute("BEGIN")
+    adopt = f"SET TRANSACTION SNAPSHOT '{await exporter.fetchval('SELECT pg_export_snapshot()')}'"
+    await writer.execute("UPDATE t SET a = 2")
+    await reader.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {adopt}")
+    assert await rows(reader, "t") == ["(1)"]
+    assert await sqlstate_of(reader.execute("UPDATE t SET a = 3")) == "40001"
+    for before, sqlstate in (("", "0A000"), ("ISOLATION LEVEL SERIALIZABLE; TABLE t", "25001")):
         await reader.execute("ROLLBACK")
-        await exporter.execute("COMMIT")
-        assert await sqlstate_of(reader.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {adopt}")) == "22023"
+        assert await sqlstate_of(reader.execute(f"BEGIN {before}; {adopt}")) == sqlstate
+    await reader.execute("ROLLBACK")
+    await exporter.execute("COMMIT")
+    assert await sqlstate_of(reader.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {adopt}")) == "22023"
 
 
-async def test_a_publication_forbids_what_its_subscribers_could_not_follow():
+async def test_a_publication_forbids_what_its_subscribers_could_not_follow(both):
     refused = {
         "UPDATE bare SET a = 1": "55000",
         "DELETE FROM parent": "55000",
@@ -162,13 +158,12 @@ async def test_a_publication_forbids_what_its_subscribers_could_not_follow():
         "ALTER PUBLICATION p ADD TABLE bare": "42710",
         "ALTER PUBLICATION p ADD TABLE pg_class": "22023",
     }
-    async with pair() as both:
-        client = await both.connect()
-        await client.execute(
-            "CREATE TABLE parent (a int PRIMARY KEY); CREATE TABLE bare (a int REFERENCES parent ON DELETE CASCADE);"
-            "CREATE TABLE keyed (a int PRIMARY KEY, b int); INSERT INTO parent VALUES (1); INSERT INTO bare VALUES (1);"
-            "CREATE PUBLICATION p FOR TABLE bare, keyed WHERE (b > 0)"
-        )
-        assert {text: await sqlstate_of(client.execute(text)) for text in refused} == refused
-        await client.execute("ALTER TABLE keyed DROP b CASCADE; DROP TABLE bare")
-        assert await rows(client, "pg_publication_rel") == []
+    client = await both.connect()
+    await client.execute(
+        "CREATE TABLE parent (a int PRIMARY KEY); CREATE TABLE bare (a int REFERENCES parent ON DELETE CASCADE);"
+        "CREATE TABLE keyed (a int PRIMARY KEY, b int); INSERT INTO parent VALUES (1); INSERT INTO bare VALUES (1);"
+        "CREATE PUBLICATION p FOR TABLE bare, keyed WHERE (b > 0)"
+    )
+    assert {text: await sqlstate_of(client.execute(text)) for text in refused} == refused
+    await client.execute("ALTER TABLE keyed DROP b CASCADE; DROP TABLE bare")
+    assert await rows(client, "pg_publication_rel") == []

@@ -3,27 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
 
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.asynchronous import Test, given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import MEMORY, failure, run, run_text, running_node, session_of
 
 
-def on_node(test: Test) -> None:
-    async def main() -> None:
-        async with running_node(replace(MEMORY, sql=replace(MEMORY.sql, python_functions=True))) as node:
-            await asyncio.wait_for(test(node), 60)
+@async_fixture
+async def node() -> AsyncIterator[Node]:
+    async with running_node(replace(MEMORY, sql=replace(MEMORY.sql, python_functions=True))) as node:
+        async with asyncio.timeout(60):
+            yield node
 
-    asyncio.run(main())
 
-
-@given_by(on_node)
-async def test_values_go_both_ways(node: Node) -> None:
-    session = session_of(node)
+async def test_values_go_both_ways(session: Session) -> None:
     for signature, body, call, answer in (
         ("(a int, b int) returns int", "return max(a, b)", "select f(b => 3, a => 4)", [["4"]]),
         ("(t text) returns setof text", "yield from t.split()", "select * from f('a b')", [["a"], ["b"]]),
@@ -43,9 +41,7 @@ async def test_values_go_both_ways(node: Node) -> None:
     await session.close()
 
 
-@given_by(on_node)
-async def test_errors_say_where(node: Node) -> None:
-    session = session_of(node)
+async def test_errors_say_where(session: Session) -> None:
     await run(session, "create function f(a int) returns int language python as $$\nreturn 1 // a\n$$")
     error = await failure(session, "select f(0)")
     assert (error.sqlstate, error.message.partition(":")[0]) == ("38000", "ZeroDivisionError")
@@ -57,9 +53,7 @@ async def test_errors_say_where(node: Node) -> None:
     await session.close()
 
 
-@given_by(on_node)
-async def test_an_endless_call_stops_nobody_and_can_be_cancelled(node: Node) -> None:
-    session, other = session_of(node), session_of(node)
+async def test_an_endless_call_stops_nobody_and_can_be_cancelled(session: Session, other: Session) -> None:
     await run(session, "create function f(a int) returns int language python as $$\nwhile a: pass\nreturn 1\n$$")
     endless = asyncio.create_task(run(session, "select f(1)"))
     for _ in range(100):
@@ -73,7 +67,6 @@ async def test_an_endless_call_stops_nobody_and_can_be_cancelled(node: Node) -> 
     await other.close()
 
 
-@given_by(on_node)
 async def test_only_superusers_make_them(node: Node) -> None:
     root = session_of(node)
     await run(root, "create function f() returns int language python as 'return 1'")

@@ -11,8 +11,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.asynchronous import Test, given_by
-from tests.inprocess import failure, run, run_text, running_node, session_of
+from tests.inprocess import failure, run, run_each, run_text, running_node, session_of
 from tests.locks import until_blocked
 from tests.paths import ROOT
 
@@ -56,25 +55,8 @@ async def test_routines_answer_as_postgresql_does(name: str) -> None:
 # ---- beside other sessions -----------------------------------------------------------------------
 
 
-def on_node(test: Test) -> None:
-    """Run a test with a node of its own."""
-
-    async def scenario() -> None:
-        async with running_node() as node:
-            await test(node)
-
-    asyncio.run(scenario())
-
-
-async def prepare(session: Session, *statements: str) -> None:
-    for statement in statements:
-        await run(session, statement)
-
-
-@given_by(on_node)
-async def test_a_function_that_loops_for_ever_stops_nobody_and_can_be_cancelled(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
-    await prepare(one, "create function spin() returns int language plpgsql as $$ begin loop null; end loop; end $$")
+async def test_a_function_that_loops_for_ever_stops_nobody_and_can_be_cancelled(one: Session, other: Session) -> None:
+    await run_each(one, "create function spin() returns int language plpgsql as $$ begin loop null; end loop; end $$")
     spinning = asyncio.create_task(run(one, "select spin()"))
     for number in range(3):
         assert await run(other, f"select {number}") == [(number,)]
@@ -85,10 +67,8 @@ async def test_a_function_that_loops_for_ever_stops_nobody_and_can_be_cancelled(
     assert await run(one, "select 1") == [(1,)]
 
 
-@given_by(on_node)
-async def test_a_function_waits_for_a_row_that_another_session_has_locked(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
-    await prepare(
+async def test_a_function_waits_for_a_row_that_another_session_has_locked(one: Session, other: Session) -> None:
+    await run_each(
         one,
         "create table account (id int primary key, balance int)",
         "insert into account values (1, 100), (2, 0)",
@@ -96,7 +76,7 @@ async def test_a_function_waits_for_a_row_that_another_session_has_locked(node: 
            begin update account set balance = balance - n where id = 1 returning balance into left_over;
            return left_over; end $$""",
     )
-    await prepare(other, "begin", "update account set balance = 50 where id = 1")
+    await run_each(other, "begin", "update account set balance = 50 where id = 1")
     taking = asyncio.create_task(run(one, "select take(10), sum(take(1)) from account"))
     while await run(other, "select count(*) from pg_locks where not granted") == [(0,)]:
         assert not taking.done()
@@ -105,10 +85,9 @@ async def test_a_function_waits_for_a_row_that_another_session_has_locked(node: 
     assert await taking == [(38, 97)]
 
 
-@given_by(on_node)
 async def test_a_stable_function_sees_what_its_statement_sees_and_a_volatile_one_what_is_new(node: Node) -> None:
     one, other = session_of(node), session_of(node)
-    await prepare(one, "create table seen (id int primary key)", "insert into seen values (1)")
+    await run_each(one, "create table seen (id int primary key)", "insert into seen values (1)")
     for kind in ("stable", "volatile"):
         await run(
             one, f"create function {kind}_count() returns bigint language sql {kind} as 'select count(*) from seen'"
@@ -118,13 +97,11 @@ async def test_a_stable_function_sees_what_its_statement_sees_and_a_volatile_one
         run(one, "select stable_count(), pg_advisory_lock(1), stable_count(), volatile_count() from seen")
     )
     await until_blocked(one, counting)
-    await prepare(other, "insert into seen values (2)", "select pg_advisory_unlock(1)")
+    await run_each(other, "insert into seen values (2)", "select pg_advisory_unlock(1)")
     assert await counting == [(1, "", 1, 2)]
 
 
-@given_by(on_node)
-async def test_recursion_without_end_is_an_error(node: Node) -> None:
-    session = session_of(node)
+async def test_recursion_without_end_is_an_error(session: Session) -> None:
     await run(
         session, "create function down(n int) returns int language plpgsql as $$ begin return down(n + 1); end $$"
     )
@@ -132,10 +109,8 @@ async def test_recursion_without_end_is_an_error(node: Node) -> None:
     assert await run(session, "select 1") == [(1,)]
 
 
-@given_by(on_node)
-async def test_routines_outlive_a_change_of_what_they_use(node: Node) -> None:
-    one, other = session_of(node), session_of(node)
-    await prepare(
+async def test_routines_outlive_a_change_of_what_they_use(one: Session, other: Session) -> None:
+    await run_each(
         one,
         "create table thing (a int)",
         "insert into thing values (7)",
@@ -145,27 +120,23 @@ async def test_routines_outlive_a_change_of_what_they_use(node: Node) -> None:
     assert await run(one, "select first_thing()") == [("(7)",)]
     await run(other, "alter table thing add b text default 'x'")
     assert await run(one, "select first_thing()") == [("(7,x)",)]
-    await prepare(other, "drop table thing")
+    await run_each(other, "drop table thing")
     assert (await failure(one, "select first_thing()")).sqlstate in ("42P01", "42704")
 
 
-async def test_a_notice_says_where_it_was_raised() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "DO $$ BEGIN\n  RAISE WARNING 'look'; END $$")
-        [(severity, notice)] = session.notices
-        assert (severity, notice.message, notice.sqlstate) == ("WARNING", "look", "01000")
-        assert notice.context == "PL/pgSQL function inline_code_block line 2 at RAISE"
+async def test_a_notice_says_where_it_was_raised(session: Session) -> None:
+    await run(session, "DO $$ BEGIN\n  RAISE WARNING 'look'; END $$")
+    [(severity, notice)] = session.notices
+    assert (severity, notice.message, notice.sqlstate) == ("WARNING", "look", "01000")
+    assert notice.context == "PL/pgSQL function inline_code_block line 2 at RAISE"
 
 
-async def test_a_temporary_function_is_its_sessions_own() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        body = "LANGUAGE sql AS 'SELECT 7'"
-        await run(session, f"CREATE FUNCTION pg_temp.seven() RETURNS int {body}")
-        await run(session, f"CREATE OR REPLACE FUNCTION pg_temp.seven() RETURNS int {body}")
-        assert await run(session, "SELECT pg_temp.seven()") == [(7,)]
-        assert (await failure(session, "SELECT seven()")).sqlstate == "42883"
-        assert (await failure(session_of(node), "SELECT pg_temp.seven()")).sqlstate == "42883"
-        await run(session, "DROP FUNCTION pg_temp.seven()")
-        assert (await failure(session, "SELECT pg_temp.seven()")).sqlstate == "42883"
+async def test_a_temporary_function_is_its_sessions_own(node: Node, session: Session) -> None:
+    body = "LANGUAGE sql AS 'SELECT 7'"
+    await run(session, f"CREATE FUNCTION pg_temp.seven() RETURNS int {body}")
+    await run(session, f"CREATE OR REPLACE FUNCTION pg_temp.seven() RETURNS int {body}")
+    assert await run(session, "SELECT pg_temp.seven()") == [(7,)]
+    assert (await failure(session, "SELECT seven()")).sqlstate == "42883"
+    assert (await failure(session_of(node), "SELECT pg_temp.seven()")).sqlstate == "42883"
+    await run(session, "DROP FUNCTION pg_temp.seven()")
+    assert (await failure(session, "SELECT pg_temp.seven()")).sqlstate == "42883"

@@ -6,10 +6,8 @@ import asyncio
 
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import failure, run, session_of
+from tests.inprocess import failure, run, run_each, session_of
 from tests.unit.sql.bulk.test_copy import copied
-from tests.unit.sql.routines.test_routines import on_node
 
 COUNTED = (
     "create table item (id int primary key, shop int)",
@@ -21,15 +19,8 @@ COUNTED = (
 )
 
 
-async def prepare(session: Session, *statements: str) -> None:
-    for statement in statements:
-        await run(session, statement)
-
-
-@given_by(on_node)
-async def test_moddatetime_without_its_argument_names_the_table(node: Node) -> None:
-    session = session_of(node)
-    await prepare(
+async def test_moddatetime_without_its_argument_names_the_table(session: Session) -> None:
+    await run_each(
         session,
         "create extension moddatetime",
         "create table note (id int primary key)",
@@ -42,10 +33,8 @@ async def test_moddatetime_without_its_argument_names_the_table(node: Node) -> N
     assert definition.endswith("EXECUTE FUNCTION moddatetime()")
 
 
-@given_by(on_node)
-async def test_triggers_fire_for_rows_of_copy_and_once_for_its_statement(node: Node) -> None:
-    session = session_of(node)
-    await prepare(
+async def test_triggers_fire_for_rows_of_copy_and_once_for_its_statement(session: Session) -> None:
+    await run_each(
         session,
         *COUNTED,
         """create function told() returns trigger language plpgsql as $$ begin
@@ -61,9 +50,8 @@ async def test_triggers_fire_for_rows_of_copy_and_once_for_its_statement(node: N
     assert await run(session, "select items from shop order by id") == [(1500,), (1500,)]
 
 
-@given_by(on_node)
 async def test_counters_kept_by_triggers_are_right_under_concurrent_inserts(node: Node) -> None:
-    await prepare(session_of(node), *COUNTED)
+    await run_each(session_of(node), *COUNTED)
 
     async def insert(worker: int) -> None:
         session = session_of(node)
@@ -74,9 +62,7 @@ async def test_counters_kept_by_triggers_are_right_under_concurrent_inserts(node
     assert await run(session_of(node), "select items from shop order by id") == [(50,), (50,)]
 
 
-@given_by(on_node)
-async def test_what_a_trigger_did_is_undone_with_its_statement(node: Node) -> None:
-    session = session_of(node)
-    await prepare(session, *COUNTED, "insert into item values (1, 1)")
+async def test_what_a_trigger_did_is_undone_with_its_statement(session: Session) -> None:
+    await run_each(session, *COUNTED, "insert into item values (1, 1)")
     assert (await failure(session, "insert into item values (2, 1), (1, 2)")).sqlstate == "23505"
     assert await run(session, "select items from shop order by id") == [(1,), (0,)]

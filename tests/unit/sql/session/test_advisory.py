@@ -14,7 +14,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.session.shared import advisory_table
 from tests.asynchronous import given_by
 from tests.inprocess import failure, run, running_node, session_of
-from tests.locks import until_blocked
+from tests.locks import begin_waiting
 from tests.peers import run as run_on
 from tests.peers import until
 
@@ -37,13 +37,6 @@ def play(scenario: Scenario) -> None:
             assert not len(node.instance.advisory.table.locks)
 
     run_on("asyncio", body)
-
-
-async def begin_waiting(session: Session, sql: str) -> asyncio.Task[object]:
-    """A statement that waits for a lock."""
-    task: asyncio.Task[object] = asyncio.create_task(run(session, sql))
-    await until_blocked(session, task)
-    return task
 
 
 @pytest.mark.parametrize("level", ["", "xact_"])
@@ -202,24 +195,23 @@ async def test_there_is_a_limit(
     assert await run(two, "SELECT pg_try_advisory_lock(3)") == [(True,)]
 
 
-async def test_a_holder_that_is_killed_lets_others_go_on() -> None:
-    async with running_node() as node:
-        host, port = node.address
-        holder, waiter, judge = [
-            await asyncpg.connect(host=host, port=port, user="shardforge", database="shardforge") for _ in range(3)
-        ]
-        assert node.instance is not None
-        waits = node.instance.store.coordinator.waits
-        await holder.execute("SELECT pg_advisory_lock(1)")
-        waiting = asyncio.create_task(waiter.execute("SELECT pg_advisory_lock(1)"))
-        await until(lambda: len(waits) == 1)
-        await judge.fetchval("SELECT pg_terminate_backend($1)", holder.get_server_pid())
-        await waiting
-        waiting = asyncio.create_task(judge.execute("SELECT pg_advisory_lock(1)"))
-        await until(lambda: len(waits) == 1)
-        waiter.terminate()
-        await waiting
-        await judge.close()
+async def test_a_holder_that_is_killed_lets_others_go_on(node: Node) -> None:
+    host, port = node.address
+    holder, waiter, judge = [
+        await asyncpg.connect(host=host, port=port, user="shardforge", database="shardforge") for _ in range(3)
+    ]
+    assert node.instance is not None
+    waits = node.instance.store.coordinator.waits
+    await holder.execute("SELECT pg_advisory_lock(1)")
+    waiting = asyncio.create_task(waiter.execute("SELECT pg_advisory_lock(1)"))
+    await until(lambda: len(waits) == 1)
+    await judge.fetchval("SELECT pg_terminate_backend($1)", holder.get_server_pid())
+    await waiting
+    waiting = asyncio.create_task(judge.execute("SELECT pg_advisory_lock(1)"))
+    await until(lambda: len(waits) == 1)
+    waiter.terminate()
+    await waiting
+    await judge.close()
 
 
 @given_by(play)

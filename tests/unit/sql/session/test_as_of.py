@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
 import pytest
 
 from shardforge.adapters.clock import SystemClock
@@ -12,22 +9,17 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import run, running_node, session_of
 
-Scenario = Callable[[Node, Session], Awaitable[None]]
 
-
-def play(scenario: Scenario) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-            await run(session, "CREATE INDEX ON t (v)")
-            await run(session, "INSERT INTO t VALUES (1, 10), (2, 20)")
-            await scenario(node, session)
-
-    asyncio.run(main())
+@async_fixture
+async def session(node: Node) -> Session:
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(session, "CREATE INDEX ON t (v)")
+    await run(session, "INSERT INTO t VALUES (1, 10), (2, 20)")
+    return session
 
 
 async def now(session: Session) -> str:
@@ -45,8 +37,7 @@ async def refusal(session: Session, sql: str) -> tuple[str, str]:
     return failed.value.sqlstate, failed.value.message
 
 
-@given_by(play)
-async def test_every_path_of_reading_sees_the_past(node: Node, session: Session) -> None:
+async def test_every_path_of_reading_sees_the_past(session: Session) -> None:
     before = await now(session)
     await run(session, "UPDATE t SET v = v + 1")
     await run(session, "DELETE FROM t WHERE id = 2")
@@ -66,7 +57,6 @@ async def test_every_path_of_reading_sees_the_past(node: Node, session: Session)
         assert await run(session, sql) == present
 
 
-@given_by(play)
 async def test_a_block_reads_one_moment_and_writes_nothing(node: Node, session: Session) -> None:
     before = await now(session)
     other = session_of(node)
@@ -91,8 +81,7 @@ async def test_a_block_reads_one_moment_and_writes_nothing(node: Node, session: 
         assert (await refusal(session, sql))[0] == "25006", sql
 
 
-@given_by(play)
-async def test_the_moment_is_chosen_before_the_first_query(node: Node, session: Session) -> None:
+async def test_the_moment_is_chosen_before_the_first_query(session: Session) -> None:
     before = await now(session)
     await run(session, "BEGIN")
     await run(session, "SELECT v FROM t WHERE id = 1")
@@ -106,8 +95,7 @@ async def test_the_moment_is_chosen_before_the_first_query(node: Node, session: 
     await run(session, "ROLLBACK")
 
 
-@given_by(play)
-async def test_what_cannot_be_read_is_refused(node: Node, session: Session) -> None:
+async def test_what_cannot_be_read_is_refused(session: Session) -> None:
     before = await now(session)
     await run(session, "CREATE TABLE later (id int)")
     await run(session, "CREATE INDEX ON t (v, id)")
@@ -126,7 +114,6 @@ async def test_what_cannot_be_read_is_refused(node: Node, session: Session) -> N
         assert sqlstate == "22023", value
 
 
-@given_by(play)
 async def test_versions_that_were_collected_are_not_guessed(node: Node, session: Session) -> None:
     before = await now(session)
     await run(session, "UPDATE t SET v = 0")
@@ -140,7 +127,6 @@ async def test_versions_that_were_collected_are_not_guessed(node: Node, session:
     assert (await refusal(session, "SELECT * FROM t")) == ("72000", "snapshot too old")
 
 
-@given_by(play)
 async def test_a_reader_of_the_past_keeps_its_versions(node: Node, session: Session) -> None:
     before = await now(session)
     other = session_of(node)
@@ -158,8 +144,7 @@ async def test_a_reader_of_the_past_keeps_its_versions(node: Node, session: Sess
     assert await run(session, "SELECT sum(v) FROM t") == [(30,)]
 
 
-@given_by(play)
-async def test_cockroachdb_s_spelling_is_answered_with_the_setting(node: Node, session: Session) -> None:
+async def test_cockroachdb_s_spelling_is_answered_with_the_setting(session: Session) -> None:
     with pytest.raises(DatabaseError) as failed:
         await run(session, "SELECT * FROM t AS OF SYSTEM TIME '-1s'")
     assert failed.value.sqlstate == "42601"

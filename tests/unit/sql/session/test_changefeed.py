@@ -20,7 +20,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.feeds import change_watcher
 from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, open_feeds, run, running_node, session_of
+from tests.inprocess import MEMORY, failure, open_feeds, run, running_node, session_of
 
 Scenario = Callable[[Node, Session], Awaitable[None]]
 
@@ -248,9 +248,7 @@ async def test_an_ended_feed_keeps_nothing(node: Node, session: Session) -> None
 @given_by(play)
 async def test_refusals(_: Node, session: Session, *, sql: str, sqlstate: str) -> None:
     await run(session, "CREATE TABLE parts (a int) PARTITION BY LIST (a)")
-    with pytest.raises(DatabaseError) as refused:
-        await run(session, sql)
-    assert refused.value.sqlstate == sqlstate
+    assert (await failure(session, sql)).sqlstate == sqlstate
 
 
 @given_by(play)

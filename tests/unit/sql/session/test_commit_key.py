@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -11,24 +11,21 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import failure, run, run_each, session_of
 
-Scenario = Callable[[Node, Session], Awaitable[None]]
 KEY = "SET LOCAL shardforge.commit_key = 'a'"
 ADD = "UPDATE t SET v = v + 1 WHERE id = 1"
 
 
-def play(scenario: Scenario) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-            await run(session, "CREATE TABLE other (id int PRIMARY KEY)")
-            await run(session, "INSERT INTO t VALUES (1, 0)")
-            await asyncio.wait_for(scenario(node, session), 10)
-
-    asyncio.run(main())
+@async_fixture
+async def session(node: Node) -> AsyncIterator[Session]:
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(session, "CREATE TABLE other (id int PRIMARY KEY)")
+    await run(session, "INSERT INTO t VALUES (1, 0)")
+    async with asyncio.timeout(10):
+        yield session
 
 
 async def block(session: Session, *statements: str, begin: str = "BEGIN") -> str:
@@ -51,8 +48,7 @@ async def value(session: Session) -> int:
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-@given_by(play)
-async def test_a_repeated_key_takes_effect_once(node: Node, session: Session, *, level: str) -> None:
+async def test_a_repeated_key_takes_effect_once(node: Node, session: Session, level: str) -> None:
     begin = f"BEGIN ISOLATION LEVEL {level}"
     assert await block(session, KEY, ADD, begin=begin) == "COMMIT"
     assert notices(session) == []
@@ -67,9 +63,7 @@ async def test_a_repeated_key_takes_effect_once(node: Node, session: Session, *,
     assert await value(session) == 2, "the key is gone with its block"
 
 
-@given_by(play)
-async def test_of_two_at_a_time_one_decides(node: Node, session: Session) -> None:
-    other = session_of(node)
+async def test_of_two_at_a_time_one_decides(session: Session, other: Session) -> None:
     await run(session, "BEGIN")
     await run(session, KEY)
     await run(session, ADD)
@@ -83,9 +77,7 @@ async def test_of_two_at_a_time_one_decides(node: Node, session: Session) -> Non
     assert await value(session) == 1
 
 
-@given_by(play)
-async def test_two_that_set_it_late_apply_once(node: Node, session: Session) -> None:
-    other = session_of(node)
+async def test_two_that_set_it_late_apply_once(session: Session, other: Session) -> None:
     late = "SELECT set_config('shardforge.commit_key', 'a', true)"
     for one, row in ((session, 1), (other, 2)):
         await run(one, "BEGIN")
@@ -95,17 +87,14 @@ async def test_two_that_set_it_late_apply_once(node: Node, session: Session) -> 
     assert await run(session, "SELECT count(*) FROM t") == [(2,)]
 
 
-@given_by(play)
-async def test_a_rollback_leaves_the_key_unused(_: Node, session: Session) -> None:
-    for sql in ("BEGIN", KEY, ADD, "ROLLBACK"):
-        await run(session, sql)
+async def test_a_rollback_leaves_the_key_unused(session: Session) -> None:
+    await run_each(session, "BEGIN", KEY, ADD, "ROLLBACK")
     await block(session, KEY, ADD)
     assert notices(session) == []
     assert await value(session) == 1
 
 
-@given_by(play)
-async def test_a_savepoint_takes_the_key_back(node: Node, session: Session) -> None:
+async def test_a_savepoint_takes_the_key_back(session: Session) -> None:
     await block(session, ADD, "SAVEPOINT s", KEY, "ROLLBACK TO s")
     await block(session, "SAVEPOINT s", KEY, "RELEASE s", ADD)
     assert notices(session) == []
@@ -114,8 +103,7 @@ async def test_a_savepoint_takes_the_key_back(node: Node, session: Session) -> N
     assert await value(session) == 2
 
 
-@given_by(play)
-async def test_without_writes_nothing_is_recorded(_: Node, session: Session) -> None:
+async def test_without_writes_nothing_is_recorded(session: Session) -> None:
     await block(session, KEY, "SELECT v FROM t")
     await block(session, KEY, "SELECT v FROM t", begin="BEGIN READ ONLY")
     await block(session, KEY, ADD)
@@ -126,7 +114,6 @@ async def test_without_writes_nothing_is_recorded(_: Node, session: Session) -> 
     assert notices(session) == []
 
 
-@given_by(play)
 async def test_another_transaction_may_not_use_the_key(node: Node, session: Session) -> None:
     await block(session, KEY, ADD)
     with pytest.raises(DatabaseError) as refused:
@@ -152,15 +139,11 @@ async def test_another_transaction_may_not_use_the_key(node: Node, session: Sess
         ("SET LOCAL shardforge.commit_key = E'a\\nb'", "22023"),
     ],
 )
-@given_by(play)
-async def test_bad_keys_are_refused(_: Node, session: Session, *, sql: str, sqlstate: str) -> None:
-    with pytest.raises(DatabaseError) as refused:
-        await run(session, sql)
-    assert refused.value.sqlstate == sqlstate
+async def test_bad_keys_are_refused(session: Session, sql: str, sqlstate: str) -> None:
+    assert (await failure(session, sql)).sqlstate == sqlstate
 
 
-@given_by(play)
-async def test_a_discarded_block_leaves_nothing(_: Node, session: Session) -> None:
+async def test_a_discarded_block_leaves_nothing(session: Session) -> None:
     await block(session, KEY, ADD)
     await block(session, KEY, "SET work_mem = '1MB'", "DECLARE c CURSOR WITH HOLD FOR SELECT 1")
     assert await run(session, "SELECT count(*) FROM pg_cursors") == [(0,)]
@@ -168,7 +151,6 @@ async def test_a_discarded_block_leaves_nothing(_: Node, session: Session) -> No
     assert before != [("1MB",)]
 
 
-@given_by(play)
 async def test_keys_are_kept_for_a_day(node: Node, session: Session) -> None:
     await block(session, KEY, ADD)
     assert node.instance is not None, "running"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -19,9 +18,9 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes import concurrently
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
 from tests.beside_writers import described, indexes_agree, nothing_is_held, stored
-from tests.inprocess import failure, run, running_node, session_of
+from tests.fixtures import session_after
+from tests.inprocess import failure, run, run_each, session_of
 from tests.peers import until
 from tests.written_files import written_files
 
@@ -34,16 +33,7 @@ TABLE = (
 CREATE = "create index concurrently items_n on items (n)"
 STATE = "select indisvalid from pg_index where indexrelid = 'items_n'::regclass"
 
-
-def play(scenario: Callable[[Node, Session], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            for sql in TABLE:
-                await run(session, sql)
-            await scenario(node, session)
-
-    asyncio.run(main())
+session = session_after(*TABLE)
 
 
 async def agree(session: Session, values: int = VALUES) -> None:
@@ -64,15 +54,13 @@ def by_files(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-@given_by(play)
-async def test_an_index_built_beside_writers_has_what_the_table_has(node: Node, session: Session, *, seed: int) -> None:
+async def test_an_index_built_beside_writers_has_what_the_table_has(node: Node, session: Session, seed: int) -> None:
     await build_beside_writers(node, session, seed)
 
 
 @pytest.mark.parametrize("seed", range(6))
-@given_by(play)
 async def test_an_index_made_of_files_beside_writers_has_it_too(
-    node: Node, session: Session, *, by_files: list[int], seed: int
+    node: Node, session: Session, by_files: list[int], seed: int
 ) -> None:
     assert node.instance is not None
     store = node.instance.store
@@ -94,9 +82,8 @@ async def test_an_index_made_of_files_beside_writers_has_it_too(
 
 
 @pytest.mark.interpreted
-@given_by(play)
 async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
-    node: Node, session: Session, *, by_files: list[int], monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, by_files: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A reader of the rows behind that row finds it too."""
     table = await described(session, "items")
@@ -150,9 +137,8 @@ async def test_a_run_waits_for_a_commit_on_the_last_row_of_the_run_before(
 
 
 @pytest.mark.parametrize("seed", range(6))
-@given_by(play)
 async def test_a_unique_index_made_of_files_has_each_key_once_or_is_not_valid(
-    node: Node, session: Session, *, by_files: list[int], monkeypatch: pytest.MonkeyPatch, seed: int
+    node: Node, session: Session, by_files: list[int], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Writers give rows the codes of others, and now and then nobody has taken that back when the index is ready."""
     monkeypatch.setattr(by_workers, "ROWS_A_WORKER", 200)
@@ -233,9 +219,8 @@ async def build_beside_writers(node: Node, session: Session, seed: int) -> None:
     await agree(session)
 
 
-@given_by(play)
 async def test_writers_keep_up_what_is_not_read_yet(
-    node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate, reached = asyncio.Event(), asyncio.Event()
     fill = concurrently._fill_batch
@@ -261,14 +246,12 @@ async def test_writers_keep_up_what_is_not_read_yet(
     assert await run(other, "select count(*) from items where n = 6 and id < 301") == [(199,)]
 
 
-@given_by(play)
-async def test_a_duplicate_among_files_is_told_too(node: Node, session: Session, *, by_files: list[int]) -> None:
+async def test_a_duplicate_among_files_is_told_too(session: Session, by_files: list[int]) -> None:
     await a_duplicate_is_told(session)
     assert by_files
 
 
-@given_by(play)
-async def test_a_duplicate_leaves_an_index_that_is_not_valid(node: Node, session: Session) -> None:
+async def test_a_duplicate_leaves_an_index_that_is_not_valid(session: Session) -> None:
     await a_duplicate_is_told(session)
 
 
@@ -287,8 +270,7 @@ async def a_duplicate_is_told(session: Session) -> None:
     assert (await failure(session, "insert into items values (9002, 0, 1)")).sqlstate == "23505"
 
 
-@given_by(play)
-async def test_it_is_refused_where_something_came_before(node: Node, session: Session) -> None:
+async def test_it_is_refused_where_something_came_before(session: Session) -> None:
     await run(session, "begin")
     error = await failure(session, CREATE)
     assert error.sqlstate == "25001"
@@ -299,7 +281,6 @@ async def test_it_is_refused_where_something_came_before(node: Node, session: Se
     assert (await failure(session, CREATE)).sqlstate == "42P07"
 
 
-@given_by(play)
 async def test_a_snapshot_from_before_does_not_read_it(node: Node, session: Session) -> None:
     reader = session_of(node)
     await run(reader, "begin isolation level repeatable read")
@@ -311,25 +292,21 @@ async def test_a_snapshot_from_before_does_not_read_it(node: Node, session: Sess
     assert await run(reader, "select count(*) from items where n = 3") == [(0,)]
 
 
-@given_by(play)
 async def test_a_statement_from_before_the_index_leaves_no_entry_behind(node: Node, session: Session) -> None:
     """The DELETE is planned without the index, and waits while another transaction changes its row."""
     holder, deleter = session_of(node), session_of(node)
-    for sql in ("begin", "select from items where id = 1 for update"):
-        await run(holder, sql)
+    await run_each(holder, "begin", "select from items where id = 1 for update")
     deleting = asyncio.create_task(run(deleter, "delete from items where id = 1"))
     await until(lambda: bool(deleter.lock_owner.held))
     building = asyncio.create_task(run(session, CREATE))
     await until(lambda: session.lock_owner.waiting_for is not None)
-    for sql in ("update items set n = 5 where id = 1", "commit"):
-        await run(holder, sql)
+    await run_each(holder, "update items set n = 5 where id = 1", "commit")
     await asyncio.gather(deleting, building)
     await indexes_agree(node, session, "items")
 
 
-@given_by(play)
 async def test_a_row_without_an_entry_does_not_take_that_of_another_row_along(
-    node: Node, session: Session, *, monkeypatch: pytest.MonkeyPatch
+    node: Node, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     other, fill = session_of(node), concurrently._fill_batch
 
@@ -344,11 +321,9 @@ async def test_a_row_without_an_entry_does_not_take_that_of_another_row_along(
     await indexes_agree(node, session, "items")
 
 
-@given_by(play)
 async def test_a_batch_that_meets_a_locked_row_holds_no_other_row(node: Node, session: Session) -> None:
     holder, writer = session_of(node), session_of(node)
-    for sql in ("begin", "select from items where id = 100 for update"):
-        await run(holder, sql)
+    await run_each(holder, "begin", "select from items where id = 100 for update")
     building = asyncio.create_task(run(session, CREATE))
     assert node.instance is not None
     leaders = node.instance.store.services.leaders.led.values()

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardforge.errors import QueryError
+from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, session_of
 
 ROWS = 3_000
 QUERIES = {
@@ -34,33 +35,30 @@ async def filled(session: Session) -> None:
 
 @pytest.mark.parametrize("fetched", [0, 1])
 @pytest.mark.parametrize("by_others", [False, True])
-async def test_changes_after_its_declaration_are_not_seen(fetched: int, by_others: bool) -> None:
-    async with running_node() as node:
-        reader, other = session_of(node), session_of(node)
-        await filled(other)
-        for name, query in QUERIES.items():
-            expected = await run(other, query)
-            await run(reader, "BEGIN")
-            await run(reader, f"DECLARE c CURSOR FOR {query}")
-            first = await run(reader, "FETCH 1 FROM c") if fetched else []
-            if by_others:
-                await run(other, "BEGIN")
-            for change in CHANGES:
-                await run(other if by_others else reader, change)
-            if by_others:
-                await run(other, "COMMIT")
-                await run(reader, "SELECT 1 FROM a LIMIT 1")
-            assert first + await run(reader, "FETCH ALL FROM c") == expected, name
-            await run(reader, "ROLLBACK")
-            if by_others:
-                await run(other, "DROP TABLE a, b")
-                await filled(other)
+async def test_changes_after_its_declaration_are_not_seen(node: Node, fetched: int, by_others: bool) -> None:
+    reader, other = session_of(node), session_of(node)
+    await filled(other)
+    for name, query in QUERIES.items():
+        expected = await run(other, query)
+        await run(reader, "BEGIN")
+        await run(reader, f"DECLARE c CURSOR FOR {query}")
+        first = await run(reader, "FETCH 1 FROM c") if fetched else []
+        if by_others:
+            await run(other, "BEGIN")
+        for change in CHANGES:
+            await run(other if by_others else reader, change)
+        if by_others:
+            await run(other, "COMMIT")
+            await run(reader, "SELECT 1 FROM a LIMIT 1")
+        assert first + await run(reader, "FETCH ALL FROM c") == expected, name
+        await run(reader, "ROLLBACK")
+        if by_others:
+            await run(other, "DROP TABLE a, b")
+            await filled(other)
 
 
-async def test_an_error_of_its_query_comes_with_its_rows() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "BEGIN")
-        await run(session, "DECLARE c CURSOR FOR SELECT 1 / (g - 1) FROM generate_series(1, 3) g")
-        with pytest.raises(QueryError, match="division by zero"):
-            await run(session, "FETCH 1 FROM c")
+async def test_an_error_of_its_query_comes_with_its_rows(session: Session) -> None:
+    await run(session, "BEGIN")
+    await run(session, "DECLARE c CURSOR FOR SELECT 1 / (g - 1) FROM generate_series(1, 3) g")
+    with pytest.raises(QueryError, match="division by zero"):
+        await run(session, "FETCH 1 FROM c")

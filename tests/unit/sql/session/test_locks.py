@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 from rich.console import Console
@@ -12,39 +12,30 @@ from shardforge.cli import cluster_tables
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.values import Array
-from tests.asynchronous import given_by
-from tests.inprocess import failure, run, running_node, session_of
-from tests.locks import until_blocked
+from tests.asynchronous import async_fixture
+from tests.fixtures import session_after
+from tests.inprocess import failure, run, session_of
+from tests.locks import begin_waiting
 
-Scenario = Callable[[Node, Session, Session, Session], Awaitable[None]]
 LOCKS = "SELECT relation::regclass::text, pid, mode, granted FROM pg_locks WHERE locktype = 'tuple' ORDER BY 1, 4, 2"
 
-
-def play(scenario: Scenario) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            one, two, three = (session_of(node) for _ in range(3))
-            await run(one, "CREATE TABLE hashed (id int PRIMARY KEY)")
-            await run(one, "CREATE TABLE ranged (id int PRIMARY KEY) WITH (sharding = 'range')")
-            await run(one, "CREATE TABLE placed (id int PRIMARY KEY) WITH (shard_key = 'id')")
-            for table in ("hashed", "ranged", "placed"):
-                await run(one, f"INSERT INTO {table} VALUES (1), (2)")
-            await asyncio.wait_for(scenario(node, one, two, three), 10)
-
-    asyncio.run(main())
+three = session_after()
 
 
-async def begin_waiting(session: Session, sql: str) -> asyncio.Task[object]:
-    task: asyncio.Task[object] = asyncio.create_task(run(session, sql))
-    await until_blocked(session, task)
-    return task
+@async_fixture
+async def one(node: Node) -> AsyncIterator[Session]:
+    one = session_of(node)
+    await run(one, "CREATE TABLE hashed (id int PRIMARY KEY)")
+    await run(one, "CREATE TABLE ranged (id int PRIMARY KEY) WITH (sharding = 'range')")
+    await run(one, "CREATE TABLE placed (id int PRIMARY KEY) WITH (shard_key = 'id')")
+    for table in ("hashed", "ranged", "placed"):
+        await run(one, f"INSERT INTO {table} VALUES (1), (2)")
+    async with asyncio.timeout(10):
+        yield one
 
 
 @pytest.mark.parametrize("table", ["hashed", "ranged", "placed"])
-@given_by(play)
-async def test_pg_locks_names_rows_by_their_table(
-    _: Node, one: Session, two: Session, three: Session, *, table: str
-) -> None:
+async def test_pg_locks_names_rows_by_their_table(one: Session, two: Session, three: Session, table: str) -> None:
     await run(one, "BEGIN")
     await run(one, f"SELECT * FROM {table} WHERE id = 1 FOR UPDATE")
     await run(one, f"SELECT * FROM {table} WHERE id = 2 FOR SHARE")
@@ -75,9 +66,8 @@ async def test_pg_locks_names_rows_by_their_table(
         ("SELECT pg_advisory_lock(7)", "SELECT pg_advisory_xact_lock(7)"),
     ],
 )
-@given_by(play)
 async def test_pg_blocking_pids_tells_whom_a_session_waits_for(
-    _: Node, one: Session, two: Session, three: Session, *, held: str, wanted: str
+    one: Session, two: Session, three: Session, held: str, wanted: str
 ) -> None:
     blocking = f"SELECT pg_blocking_pids({two.process_id})"
     blocked = "SELECT pg_isolation_test_session_is_blocked({}, '{{{}}}')"
@@ -105,9 +95,8 @@ async def test_pg_blocking_pids_tells_whom_a_session_waits_for(
         ("DELETE FROM parent WHERE id = 1", True),
     ],
 )
-@given_by(play)
 async def test_only_a_change_of_its_keys_waits_for_those_who_refer_to_a_row(
-    _: Node, one: Session, two: Session, three: Session, *, change: str, waits: bool
+    one: Session, two: Session, three: Session, change: str, waits: bool
 ) -> None:
     await run(one, "CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, name text)")
     await run(one, "CREATE TABLE child (parent int REFERENCES parent)")
@@ -134,9 +123,8 @@ async def test_only_a_change_of_its_keys_waits_for_those_who_refer_to_a_row(
         ("SELECT pg_advisory_xact_lock(7)", "SELECT pg_advisory_xact_lock(7)"),
     ],
 )
-@given_by(play)
 async def test_what_is_undone_holds_no_locks(
-    _: Node, one: Session, two: Session, three: Session, *, held: str, wanted: str, undone: str
+    one: Session, two: Session, three: Session, held: str, wanted: str, undone: str
 ) -> None:
     await run(one, "BEGIN")
     await run(one, "LOCK TABLE ranged IN SHARE MODE")
@@ -158,8 +146,7 @@ async def test_what_is_undone_holds_no_locks(
     await run(one, "ROLLBACK")
 
 
-@given_by(play)
-async def test_pg_locks_shows_who_waits_for_a_table(_: Node, one: Session, two: Session, three: Session) -> None:
+async def test_pg_locks_shows_who_waits_for_a_table(one: Session, two: Session, three: Session) -> None:
     await run(one, "BEGIN")
     await run(one, "SELECT * FROM hashed")
     waiting = await begin_waiting(two, "DROP TABLE hashed")
@@ -175,10 +162,7 @@ async def test_pg_locks_shows_who_waits_for_a_table(_: Node, one: Session, two: 
     await waiting
 
 
-@given_by(play)
-async def test_the_document_has_waiters_first_and_fits_a_terminal(
-    node: Node, one: Session, two: Session, three: Session
-) -> None:
+async def test_the_document_has_waiters_first_and_fits_a_terminal(node: Node, one: Session, two: Session) -> None:
     await run(one, "BEGIN")
     await run(one, "UPDATE hashed SET id = id WHERE id = 1")
     waiting = await begin_waiting(two, "UPDATE hashed SET id = id WHERE id = 1")
@@ -207,9 +191,8 @@ async def test_the_document_has_waiters_first_and_fits_a_terminal(
         "ADD FOREIGN KEY (id) REFERENCES ranged, ENABLE TRIGGER USER",
     ],
 )
-@given_by(play)
 async def test_a_table_is_read_while_foreign_keys_and_triggers_change(
-    _: Node, one: Session, two: Session, three: Session, *, change: str
+    one: Session, two: Session, three: Session, change: str
 ) -> None:
     await run(one, "BEGIN")
     await run(one, f"ALTER TABLE hashed {change}")
@@ -221,10 +204,7 @@ async def test_a_table_is_read_while_foreign_keys_and_triggers_change(
 
 
 @pytest.mark.parametrize("source", ["shown", "(SELECT * FROM hashed) s"])
-@given_by(play)
-async def test_rows_behind_a_view_or_subquery_are_locked_alone(
-    _: Node, one: Session, two: Session, __: Session, *, source: str
-) -> None:
+async def test_rows_behind_a_view_or_subquery_are_locked_alone(one: Session, two: Session, source: str) -> None:
     await run(one, "CREATE VIEW shown AS SELECT id FROM hashed")
     await run(one, "BEGIN")
     assert await run(one, f"SELECT id FROM {source} WHERE id = 1 FOR UPDATE") == [(1,)]

@@ -93,58 +93,50 @@ async def test_random_lists_give_the_rows_and_errors_of_single_cells() -> None:
     assert listed > 50
 
 
-async def test_other_rows_share_the_plan() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id serial PRIMARY KEY, n int, at date, seen timestamptz)")
+async def test_other_rows_share_the_plan(session: Session) -> None:
+    await run(session, "CREATE TABLE t (id serial PRIMARY KEY, n int, at date, seen timestamptz)")
 
-        def insert(count: int, day: str) -> str:
-            rows = [f"(DEFAULT, {'NULL' if n % count == 3 else n}, '{day}', now())" for n in range(count, 2 * count)]
-            return f"INSERT INTO t VALUES {', '.join(rows)};"
+    def insert(count: int, day: str) -> str:
+        rows = [f"(DEFAULT, {'NULL' if n % count == 3 else n}, '{day}', now())" for n in range(count, 2 * count)]
+        return f"INSERT INTO t VALUES {', '.join(rows)};"
 
-        await run(session, insert(40, "2024-01-01"))
-        misses = session.instance.telemetry.plan_cache_misses_total
-        await run(session, insert(50, "2024-01-02"))
-        assert session.instance.telemetry.plan_cache_misses_total == misses
-        error = await failure(session, insert(50, "2024-13-01"))
-        assert (error.sqlstate, error.position) == ("22008", 36)
-        await run(session, insert(50, "today"))
-        found = await run(
-            session, "SELECT count(*), count(n), max(id) FROM t GROUP BY at ORDER BY at = current_date, at"
-        )
-        assert found == [(40, 39, 40), (50, 49, 90), (50, 49, 140)]
+    await run(session, insert(40, "2024-01-01"))
+    misses = session.instance.telemetry.plan_cache_misses_total
+    await run(session, insert(50, "2024-01-02"))
+    assert session.instance.telemetry.plan_cache_misses_total == misses
+    error = await failure(session, insert(50, "2024-13-01"))
+    assert (error.sqlstate, error.position) == ("22008", 36)
+    await run(session, insert(50, "today"))
+    found = await run(session, "SELECT count(*), count(n), max(id) FROM t GROUP BY at ORDER BY at = current_date, at")
+    assert found == [(40, 39, 40), (50, 49, 90), (50, 49, 140)]
 
 
-async def test_parameters_get_their_types_by_column() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
-        await run(session, TABLE)
-        rows = ", ".join(f"(${3 * n + 1}, ${3 * n + 2}::text, ${3 * n + 3})" for n in range(20))
-        insert = f"INSERT INTO t (id, s, p) VALUES {rows} RETURNING *"
-        params = [value for n in range(20) for value in (n, f"s{n}", n + 1)]
-        declared = [oid for n in range(20) for oid in ((oids.INT2, oids.INT8, 0)[n % 3], 0, 0)]
-        for text, types, given in (
-            (insert, (), params),
-            (insert, declared, params),
-            (insert, declared, [*params[:-2], "too long", 1]),
-            (insert, declared, [*params[:-1], 0]),
-            (insert, [oids.BOOL], params),
-            (insert.replace("$4,", "$2,"), (), params),
-            (insert.replace("$4,", "$61,"), (), params),
-            (f"INSERT INTO t (id, s) SELECT a, b FROM (VALUES {rows}) v (a, b, c) RETURNING *", [oids.INT4], params),
-        ):
-            found = await _outcome(session, text, by_rows=False, types=types, params=given)
-            assert found == await _outcome(session, text, by_rows=True, types=types, params=given)
-        assert _is_listed(session.prepare(insert))
-        assert _is_listed(session.prepare(insert, declared))
+async def test_parameters_get_their_types_by_column(session: Session) -> None:
+    await run(session, "CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
+    await run(session, TABLE)
+    rows = ", ".join(f"(${3 * n + 1}, ${3 * n + 2}::text, ${3 * n + 3})" for n in range(20))
+    insert = f"INSERT INTO t (id, s, p) VALUES {rows} RETURNING *"
+    params = [value for n in range(20) for value in (n, f"s{n}", n + 1)]
+    declared = [oid for n in range(20) for oid in ((oids.INT2, oids.INT8, 0)[n % 3], 0, 0)]
+    for text, types, given in (
+        (insert, (), params),
+        (insert, declared, params),
+        (insert, declared, [*params[:-2], "too long", 1]),
+        (insert, declared, [*params[:-1], 0]),
+        (insert, [oids.BOOL], params),
+        (insert.replace("$4,", "$2,"), (), params),
+        (insert.replace("$4,", "$61,"), (), params),
+        (f"INSERT INTO t (id, s) SELECT a, b FROM (VALUES {rows}) v (a, b, c) RETURNING *", [oids.INT4], params),
+    ):
+        found = await _outcome(session, text, by_rows=False, types=types, params=given)
+        assert found == await _outcome(session, text, by_rows=True, types=types, params=given)
+    assert _is_listed(session.prepare(insert))
+    assert _is_listed(session.prepare(insert, declared))
 
 
-async def test_rules_get_the_rows() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int)")
-        await run(session, "CREATE TABLE log (id int)")
-        await run(session, "CREATE RULE r AS ON INSERT TO t DO ALSO INSERT INTO log VALUES (-new.id)")
-        await run(session, f"INSERT INTO t (id) VALUES {', '.join(f'({n})' for n in range(20))}")
-        assert await run(session, "SELECT count(*), min(id) FROM log") == [(20, -19)]
+async def test_rules_get_the_rows(session: Session) -> None:
+    await run(session, "CREATE TABLE t (id int)")
+    await run(session, "CREATE TABLE log (id int)")
+    await run(session, "CREATE RULE r AS ON INSERT TO t DO ALSO INSERT INTO log VALUES (-new.id)")
+    await run(session, f"INSERT INTO t (id) VALUES {', '.join(f'({n})' for n in range(20))}")
+    assert await run(session, "SELECT count(*), min(id) FROM log") == [(20, -19)]

@@ -61,37 +61,32 @@ async def plans_made(session, script):
         (f"BEGIN; ALTER TABLE t ADD n int; {QUERY}", f"CREATE TABLE new (); {QUERY}2"),
     ],
 )
-async def test_the_second_statement_needs_no_plan(first, second):
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, TABLES)
-        assert (await plans_made(session, first)).keys() == {"first"}
-        assert await plans_made(session, second) == {}
+async def test_the_second_statement_needs_no_plan(session, first, second):
+    await run_script(session, TABLES)
+    assert (await plans_made(session, first)).keys() == {"first"}
+    assert await plans_made(session, second) == {}
 
 
-async def test_a_body_keeps_its_plans_until_their_own_tables_change():
-    async with running_node() as node:
-        session = session_of(node)
-        body = "DECLARE r t; BEGIN SELECT * INTO r FROM t; RETURN (SELECT count(*) + r.id FROM u); END"
-        await run_script(session, f"{TABLES}; CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS '{body}'")
-        await run(session, "SELECT f()")
-        assert await plans_made(session, "DROP TABLE other; CREATE DOMAIN d int; SELECT f()") == {}
-        assert await plans_made(session, "ALTER TABLE u ADD n int; SELECT f()") == {"routine": 1}
+async def test_a_body_keeps_its_plans_until_their_own_tables_change(session):
+    body = "DECLARE r t; BEGIN SELECT * INTO r FROM t; RETURN (SELECT count(*) + r.id FROM u); END"
+    await run_script(session, f"{TABLES}; CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS '{body}'")
+    await run(session, "SELECT f()")
+    assert await plans_made(session, "DROP TABLE other; CREATE DOMAIN d int; SELECT f()") == {}
+    assert await plans_made(session, "ALTER TABLE u ADD n int; SELECT f()") == {"routine": 1}
 
 
-async def test_the_misses_of_a_cursor_count_for_declare_and_come_only_once():
-    async with running_node() as node:
-        session, log, made = session_of(node), StatementLog(node.telemetry, node.instance.clock), []
-        await run_script(session, f"{TABLES}; BEGIN")
-        for _ in range(2):
-            prepared = session.prepare("DECLARE c CURSOR FOR SELECT name FROM t WHERE id = $1")
-            assert prepared.parameter_types == (oids.INT4,)
-            log.done(session, prepared, 0.0, (await run_prepared(session, prepared, (3,)))[1])
-            assert await run(session, "FETCH c") == [("n3",)]
-            await run(session, "CLOSE c")
-            made.append(node.telemetry.plan_cache_misses_total)
-        assert prepared.tally.misses == {"first": 1}
-        assert made[0] == made[1]
+async def test_the_misses_of_a_cursor_count_for_declare_and_come_only_once(node):
+    session, log, made = session_of(node), StatementLog(node.telemetry, node.instance.clock), []
+    await run_script(session, f"{TABLES}; BEGIN")
+    for _ in range(2):
+        prepared = session.prepare("DECLARE c CURSOR FOR SELECT name FROM t WHERE id = $1")
+        assert prepared.parameter_types == (oids.INT4,)
+        log.done(session, prepared, 0.0, (await run_prepared(session, prepared, (3,)))[1])
+        assert await run(session, "FETCH c") == [("n3",)]
+        await run(session, "CLOSE c")
+        made.append(node.telemetry.plan_cache_misses_total)
+    assert prepared.tally.misses == {"first": 1}
+    assert made[0] == made[1]
 
 
 LISTED = [
@@ -106,7 +101,7 @@ LISTED = [
 
 
 @pytest.mark.parametrize("form", LISTED)
-async def test_lists_of_any_length_answer_as_with_a_plan_of_their_own(form):
+async def test_lists_of_any_length_answer_as_with_a_plan_of_their_own(node, form):
     async def outcome(prepare, given):
         try:
             prepared = prepare(given, types)
@@ -114,29 +109,27 @@ async def test_lists_of_any_length_answer_as_with_a_plan_of_their_own(form):
         except DatabaseError as error:
             return error.sqlstate, error.position
 
-    async with running_node() as node:
-        session, chance = session_of(node), Random(1)
-        await run_script(session, TABLES)
-        for _ in range(20):
-            text = form.replace("&", ", ".join("#" * chance.randint(1, 12))).replace("#", "{}")
-            values = [chance.randint(1, 9) for _ in range(text.count("{}"))]
-            params = [None if value == 9 else value for value in values] if chance.random() < 0.6 else []
-            types = [oids.INT2] * len(params) if "numeric" in form or chance.random() < 0.5 else []
-            text = text.format(*[f"${n + 1}" for n in chance.sample(range(len(params)), len(params))] or values)
-            assert await outcome(session.prepare, text) == await outcome(session.prepare_parsed, parse(text)[0]), text
+    session, chance = session_of(node), Random(1)
+    await run_script(session, TABLES)
+    for _ in range(20):
+        text = form.replace("&", ", ".join("#" * chance.randint(1, 12))).replace("#", "{}")
+        values = [chance.randint(1, 9) for _ in range(text.count("{}"))]
+        params = [None if value == 9 else value for value in values] if chance.random() < 0.6 else []
+        types = [oids.INT2] * len(params) if "numeric" in form or chance.random() < 0.5 else []
+        text = text.format(*[f"${n + 1}" for n in chance.sample(range(len(params)), len(params))] or values)
+        assert await outcome(session.prepare, text) == await outcome(session.prepare_parsed, parse(text)[0]), text
 
 
-async def test_lists_of_parameters_share_a_plan_and_survive_its_end():
-    async with running_node() as node:
-        session, text = session_of(node), "SELECT id FROM t WHERE id IN ({}) AND id > ${} ORDER BY id"
-        await run_script(session, TABLES)
-        short, long = [
-            session.prepare(text.format(", ".join(f"${n + 1}::int" for n in range(length)), length + 1))
-            for length in (3, 5)
-        ]
-        assert short.executable is long.executable
-        await run(session, "ALTER TABLE t ADD n int")
-        assert (await run_prepared(session, long, (1, 3, 5, 7, 9, 4)))[0] == [(5,), (7,), (9,)]
+async def test_lists_of_parameters_share_a_plan_and_survive_its_end(node):
+    session, text = session_of(node), "SELECT id FROM t WHERE id IN ({}) AND id > ${} ORDER BY id"
+    await run_script(session, TABLES)
+    short, long = [
+        session.prepare(text.format(", ".join(f"${n + 1}::int" for n in range(length)), length + 1))
+        for length in (3, 5)
+    ]
+    assert short.executable is long.executable
+    await run(session, "ALTER TABLE t ADD n int")
+    assert (await run_prepared(session, long, (1, 3, 5, 7, 9, 4)))[0] == [(5,), (7,), (9,)]
 
 
 @pytest.mark.parametrize(
@@ -168,56 +161,50 @@ async def test_each_miss_has_its_reason():
         assert await plans_made(session, f"EXPLAIN {QUERY}") == {"unshared": 1}
 
 
-async def test_limits_of_about_one_size_share_a_plan_that_expects_so_many_rows():
-    async with running_node() as node:
-        session, text = session_of(node), "SELECT g FROM generate_series(1, 500) g LIMIT "
-        counts = [1, 0, 2, 7, 1, 20, 8, 31, 3, 0]
-        assert [len(await run(session, f"{text}{count}")) for count in counts] == counts
-        assert node.telemetry.plan_cache_misses_total == 4
-        assert session.prepare(f"{text}9").executable.plan.root.rows == 20
-        assert await run(session, f"{text}-0") == []
-        assert (await failure(session, f"{text}-5")).sqlstate == "2201W"
+async def test_limits_of_about_one_size_share_a_plan_that_expects_so_many_rows(node):
+    session, text = session_of(node), "SELECT g FROM generate_series(1, 500) g LIMIT "
+    counts = [1, 0, 2, 7, 1, 20, 8, 31, 3, 0]
+    assert [len(await run(session, f"{text}{count}")) for count in counts] == counts
+    assert node.telemetry.plan_cache_misses_total == 4
+    assert session.prepare(f"{text}9").executable.plan.root.rows == 20
+    assert await run(session, f"{text}-0") == []
+    assert (await failure(session, f"{text}-5")).sqlstate == "2201W"
 
 
-async def test_sessions_wait_for_a_plan_that_is_being_made():
-    async with running_node() as node:
-        text = "SELECT " + ", ".join(f"n + {n}" for n in range(200)) + " FROM generate_series(0, 0) n"
-        answers = await asyncio.gather(*[run(session_of(node), text) for _ in range(4)])
-        assert answers == [[tuple(range(200))]] * 4
-        assert node.telemetry.plans_made_for == {"first": 1}
+async def test_sessions_wait_for_a_plan_that_is_being_made(node):
+    text = "SELECT " + ", ".join(f"n + {n}" for n in range(200)) + " FROM generate_series(0, 0) n"
+    answers = await asyncio.gather(*[run(session_of(node), text) for _ in range(4)])
+    assert answers == [[tuple(range(200))]] * 4
+    assert node.telemetry.plans_made_for == {"first": 1}
 
 
-async def test_a_session_plans_by_itself_when_the_one_that_it_waits_for_is_cancelled():
-    async with running_node() as node:
-        text = "SELECT " + ", ".join(f"n + {n}" for n in range(200)) + " FROM generate_series(0, 0) n"
-        first, second = [asyncio.ensure_future(run(session_of(node), text)) for _ in range(2)]
-        for _ in range(10_000):
-            await asyncio.sleep(0)
-            if any(signal._waiters for signal in node.instance.plans.under_way.values()):
-                break
-        assert first.cancel()
-        assert await second == [tuple(range(200))]
-        assert not node.instance.plans.under_way
+async def test_a_session_plans_by_itself_when_the_one_that_it_waits_for_is_cancelled(node):
+    text = "SELECT " + ", ".join(f"n + {n}" for n in range(200)) + " FROM generate_series(0, 0) n"
+    first, second = [asyncio.ensure_future(run(session_of(node), text)) for _ in range(2)]
+    for _ in range(10_000):
+        await asyncio.sleep(0)
+        if any(signal._waiters for signal in node.instance.plans.under_way.values()):
+            break
+    assert first.cancel()
+    assert await second == [tuple(range(200))]
+    assert not node.instance.plans.under_way
 
 
-async def test_an_outdated_named_statement_is_planned_once_for_all_sessions():
-    async with running_node() as node:
-        sessions = [session_of(node) for _ in range(3)]
-        await run_script(sessions[0], TABLES)
-        named = [session.prepare("SELECT name FROM t WHERE id = $1") for session in sessions]
-        await run(sessions[0], "ALTER TABLE t ADD n int")
-        assert len({id(session.refreshed(one).executable) for session, one in zip(sessions, named, strict=True)}) == 1
-        assert node.telemetry.plans_made_for["definition"] == 1
+async def test_an_outdated_named_statement_is_planned_once_for_all_sessions(node):
+    sessions = [session_of(node) for _ in range(3)]
+    await run_script(sessions[0], TABLES)
+    named = [session.prepare("SELECT name FROM t WHERE id = $1") for session in sessions]
+    await run(sessions[0], "ALTER TABLE t ADD n int")
+    assert len({id(session.refreshed(one).executable) for session, one in zip(sessions, named, strict=True)}) == 1
+    assert node.telemetry.plans_made_for["definition"] == 1
 
 
-async def test_a_longer_list_keeps_its_partial_index_and_the_place_of_an_error():
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, f"{TABLES}; CREATE INDEX few ON t (id) WHERE name IN ('a', 'b', 'c'); ANALYZE t")
-        plan = session.prepare("SELECT id FROM t WHERE name IN ('a', 'b', 'c') AND id > 1").executable.plan
-        assert "few" in str(plan.explain())
-        text = "SELECT FROM t WHERE id IN (1, 2, 3) AND nothing"
-        assert (await failure(session, text)).position == text.index("nothing") + 1
+async def test_a_longer_list_keeps_its_partial_index_and_the_place_of_an_error(session):
+    await run_script(session, f"{TABLES}; CREATE INDEX few ON t (id) WHERE name IN ('a', 'b', 'c'); ANALYZE t")
+    plan = session.prepare("SELECT id FROM t WHERE name IN ('a', 'b', 'c') AND id > 1").executable.plan
+    assert "few" in str(plan.explain())
+    text = "SELECT FROM t WHERE id IN (1, 2, 3) AND nothing"
+    assert (await failure(session, text)).position == text.index("nothing") + 1
 
 
 @pytest.mark.parametrize(
@@ -265,21 +252,20 @@ BATCHES = {
 @pytest.mark.parametrize(
     ("form", "least"), [*[(form, 20) for form in BATCHES], pytest.param("case", 270, marks=pytest.mark.slow)]
 )
-async def test_batches_of_about_one_size_share_a_plan(form, least):
-    async with running_node() as node:
-        session, chance, plans = session_of(node), Random(1), []
-        await run_script(session, TABLES)
-        for count in range(least, least + 4):
-            text = BATCHES[form](chance.sample(range(count + 5), count))
-            shared, answers = session.prepare(text), []
-            for prepared in (shared, session.prepare_parsed(parse(text)[0])):
-                await run(session, "BEGIN")
-                answers.append(await run_prepared(session, prepared, ()))
-                await run(session, "ROLLBACK")
-            assert answers[0] == answers[1]
-            plans.append(shared.executable)
-        assert plans[1] is plans[2] is plans[3]
-        assert (plans[0] is plans[1]) == (least == 20), "the first statement with very many literals is bound once"
+async def test_batches_of_about_one_size_share_a_plan(node, form, least):
+    session, chance, plans = session_of(node), Random(1), []
+    await run_script(session, TABLES)
+    for count in range(least, least + 4):
+        text = BATCHES[form](chance.sample(range(count + 5), count))
+        shared, answers = session.prepare(text), []
+        for prepared in (shared, session.prepare_parsed(parse(text)[0])):
+            await run(session, "BEGIN")
+            answers.append(await run_prepared(session, prepared, ()))
+            await run(session, "ROLLBACK")
+        assert answers[0] == answers[1]
+        plans.append(shared.executable)
+    assert plans[1] is plans[2] is plans[3]
+    assert (plans[0] is plans[1]) == (least == 20), "the first statement with very many literals is bound once"
 
 
 @pytest.mark.parametrize(

@@ -140,17 +140,15 @@ def test_a_plan_that_fails_keeps_nothing_of_its_runs(monkeypatch: pytest.MonkeyP
     assert not ways_to((CatalogSnapshot, Session, TracebackType), made)
 
 
-async def test_a_closed_session_keeps_no_old_catalog():
+async def test_a_closed_session_keeps_no_old_catalog(session):
     """A session has cycles, so a server may free it long after its end."""
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, "CREATE TABLE t (id serial); INSERT INTO t DEFAULT VALUES")
-        await run_script(session, "DO $$ BEGIN PERFORM 't'::regclass, pg_typeof(id) FROM t; END $$")
-        await run_script(session, "SELECT relname FROM pg_class WHERE oid = 't'::regclass")
-        await session.close()
-        shared = [session.instance, session.coordinator, session.instance.catalog, session.instance.catalog.locks]
-        loop = asyncio.get_running_loop()  # it leads to every task, and to pytest with what other tests have left
-        assert not ways_to((CatalogSnapshot,), [session], [*shared, loop])
+    await run_script(session, "CREATE TABLE t (id serial); INSERT INTO t DEFAULT VALUES")
+    await run_script(session, "DO $$ BEGIN PERFORM 't'::regclass, pg_typeof(id) FROM t; END $$")
+    await run_script(session, "SELECT relname FROM pg_class WHERE oid = 't'::regclass")
+    await session.close()
+    shared = [session.instance, session.coordinator, session.instance.catalog, session.instance.catalog.locks]
+    loop = asyncio.get_running_loop()  # it leads to every task, and to pytest with what other tests have left
+    assert not ways_to((CatalogSnapshot,), [session], [*shared, loop])
 
 
 @pytest.mark.parametrize("module", [name for name in hatch_build.modules() if name.startswith(IN_PLANS)])

@@ -12,11 +12,12 @@ from shardforge.node import Node
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.statistics import TableStatistics
+from shardforge.sql.session.session import Session
 from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.distinct import Series, distinct_values
 from shardforge.sql.statistics.sampling import Sampler
 from shardforge.txn.coordinator import Isolation
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 
 ROWS = 8000
 SAMPLED = 1500
@@ -43,43 +44,37 @@ def near(found: float, true: float, factor: float) -> bool:
 
 
 @pytest.mark.parametrize("layout", ["sharding = 'range'", "sharding = 'hash'", "shard_key = 'cart'"])
-async def test_values_that_lie_together_are_counted_in_any_layout(layout: str) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        columns = "cart int, id int, day int, product int, PRIMARY KEY (cart, id)"
-        await run(session, f"CREATE TABLE lines ({columns}) WITH ({layout})")
-        day = "CASE WHEN n % 3 = 0 THEN n / 100 END"
-        series = f"generate_series(0, {ROWS - 1}) n"
-        await run(session, f"INSERT INTO lines SELECT n / 8, n, {day}, nullif(n * 7919 % 500, 0) FROM {series}")
-        found = await sampled(node, "lines")
-        assert near(found.rows, ROWS, 1.2)
-        for attnum, true in enumerate([ROWS / 8, ROWS, ROWS / 100, 499], 1):
-            assert near(found.columns[attnum].distinct, true, 1.5), attnum
-        [primary] = found.indexes.values()
-        assert near(primary.distinct[0], ROWS / 8, 1.5)
-        assert primary.distinct[1] == found.rows
+async def test_values_that_lie_together_are_counted_in_any_layout(node: Node, session: Session, layout: str) -> None:
+    columns = "cart int, id int, day int, product int, PRIMARY KEY (cart, id)"
+    await run(session, f"CREATE TABLE lines ({columns}) WITH ({layout})")
+    day = "CASE WHEN n % 3 = 0 THEN n / 100 END"
+    series = f"generate_series(0, {ROWS - 1}) n"
+    await run(session, f"INSERT INTO lines SELECT n / 8, n, {day}, nullif(n * 7919 % 500, 0) FROM {series}")
+    found = await sampled(node, "lines")
+    assert near(found.rows, ROWS, 1.2)
+    for attnum, true in enumerate([ROWS / 8, ROWS, ROWS / 100, 499], 1):
+        assert near(found.columns[attnum].distinct, true, 1.5), attnum
+    [primary] = found.indexes.values()
+    assert near(primary.distinct[0], ROWS / 8, 1.5)
+    assert primary.distinct[1] == found.rows
 
 
-async def test_one_large_tenant_among_many_is_not_overlooked() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (tenant int, id int, PRIMARY KEY (tenant, id))")
-        tenant = "CASE WHEN n % 2 = 0 THEN 1234 ELSE n END"
-        await run(session, f"INSERT INTO t SELECT {tenant}, n FROM generate_series(1, {ROWS}) n")
-        found = await sampled(node, "t")
-        assert near(found.rows, ROWS, 1.2)
-        assert near(found.columns[1].common_shares[0], 0.5, 1.25)
+async def test_one_large_tenant_among_many_is_not_overlooked(node: Node, session: Session) -> None:
+    await run(session, "CREATE TABLE t (tenant int, id int, PRIMARY KEY (tenant, id))")
+    tenant = "CASE WHEN n % 2 = 0 THEN 1234 ELSE n END"
+    await run(session, f"INSERT INTO t SELECT {tenant}, n FROM generate_series(1, {ROWS}) n")
+    found = await sampled(node, "t")
+    assert near(found.rows, ROWS, 1.2)
+    assert near(found.columns[1].common_shares[0], 0.5, 1.25)
 
 
-async def test_a_small_colocated_table_is_found_beside_a_large_one() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for name, rows in (("large", ROWS), ("small", 200)):
-            columns = "tenant text, id int, PRIMARY KEY (tenant, id)"
-            await run(session, f"CREATE TABLE {name} ({columns}) WITH (shard_key = 'tenant')")
-            await run(session, f"INSERT INTO {name} SELECT 't' || n % 4, n FROM generate_series(1, {rows}) n")
-        found = await sampled(node, "small")
-        assert (found.rows, found.columns[1].distinct) == (200, 4)
+async def test_a_small_colocated_table_is_found_beside_a_large_one(node: Node, session: Session) -> None:
+    for name, rows in (("large", ROWS), ("small", 200)):
+        columns = "tenant text, id int, PRIMARY KEY (tenant, id)"
+        await run(session, f"CREATE TABLE {name} ({columns}) WITH (shard_key = 'tenant')")
+        await run(session, f"INSERT INTO {name} SELECT 't' || n % 4, n FROM generate_series(1, {rows}) n")
+    found = await sampled(node, "small")
+    assert (found.rows, found.columns[1].distinct) == (200, 4)
 
 
 @pytest.mark.parametrize("exponent", [0.0, 0.5, 1.0, 1.3])

@@ -43,14 +43,12 @@ def test_a_view_gives_what_its_query_gives(expressions):
     asyncio.run(test())
 
 
-async def test_a_view_is_shown_with_schemas_where_its_names_need_them() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (a text)")
-        await run(session, "CREATE VIEW v AS WITH x AS (SELECT a FROM t) SELECT a FROM x WHERE a ~ '\\d'")
-        for path, name in (("public", "t"), ("''", "public.t")):
-            await run(session, f"SET search_path = {path}")
-            [(shown,)] = await run(session, "SELECT pg_get_viewdef('public.v'::regclass)")
-            assert " ".join(shown.split()) == (
-                f"WITH x AS ( SELECT t.a FROM {name} ) SELECT x.a FROM x WHERE (x.a ~ '\\d'::text);"
-            )
+async def test_a_view_is_shown_with_schemas_where_its_names_need_them(session: Session) -> None:
+    await run(session, "CREATE TABLE t (a text)")
+    await run(session, "CREATE VIEW v AS WITH x AS (SELECT a FROM t) SELECT a FROM x WHERE a ~ '\\d'")
+    for path, name in (("public", "t"), ("''", "public.t")):
+        await run(session, f"SET search_path = {path}")
+        [(shown,)] = await run(session, "SELECT pg_get_viewdef('public.v'::regclass)")
+        assert " ".join(shown.split()) == (
+            f"WITH x AS ( SELECT t.a FROM {name} ) SELECT x.a FROM x WHERE (x.a ~ '\\d'::text);"
+        )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.inprocess import run, running_node, session_of
+from shardforge.sql.session.session import Session
+from tests.inprocess import run
 from tests.unit.sql.test_linear_statements import calls
 
 ONE_TABLE = {
@@ -40,64 +41,56 @@ WHOLE = {
 
 
 @pytest.mark.parametrize("name", ONE_TABLE)
-async def test_one_table_among_many(name: str) -> None:
+async def test_one_table_among_many(session: Session, name: str) -> None:
     sql = ONE_TABLE[name]
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE SCHEMA m")
-        counts = []
-        for first, last in ((0, 20), (20, 120)):
-            await run(session, "BEGIN")
-            for number in range(first, last):
-                parent = f"REFERENCES m.t{number - 1}" if number else ""
-                await run(session, f"CREATE TABLE m.t{number} (id serial PRIMARY KEY, v int DEFAULT 3 UNIQUE {parent})")
-            await run(session, "COMMENT ON TABLE m.t5 IS 'five'")
-            await run(session, "COMMIT")
-            await run(session, sql)
-            counts.append(await calls(run(session, sql)))
-        assert counts[1] < 1.2 * counts[0] + 100, counts
-        whole = sql
-        for condition, other in WHOLE.items():
-            whole = whole.replace(condition, other)
-        found = await run(session, sql)
-        assert sorted(map(str, found)) == sorted(map(str, await run(session, whole)))
-        assert found
+    await run(session, "CREATE SCHEMA m")
+    counts = []
+    for first, last in ((0, 20), (20, 120)):
+        await run(session, "BEGIN")
+        for number in range(first, last):
+            parent = f"REFERENCES m.t{number - 1}" if number else ""
+            await run(session, f"CREATE TABLE m.t{number} (id serial PRIMARY KEY, v int DEFAULT 3 UNIQUE {parent})")
+        await run(session, "COMMENT ON TABLE m.t5 IS 'five'")
+        await run(session, "COMMIT")
+        await run(session, sql)
+        counts.append(await calls(run(session, sql)))
+    assert counts[1] < 1.2 * counts[0] + 100, counts
+    whole = sql
+    for condition, other in WHOLE.items():
+        whole = whole.replace(condition, other)
+    found = await run(session, sql)
+    assert sorted(map(str, found)) == sorted(map(str, await run(session, whole)))
+    assert found
 
 
-async def test_the_tables_are_listed_as_they_are_now() -> None:
+async def test_the_tables_are_listed_as_they_are_now(one: Session, two: Session) -> None:
     """The list is kept from one question to the next, until the catalog changes."""
     names = "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class WHERE relkind = 'r' AND oid > 16383"
-    async with running_node() as node:
-        one, two = session_of(node), session_of(node)
-        await run(one, "CREATE TABLE a (i int)")
-        assert await run(one, names) == [("a",)]
-        work = await calls(run(one, names))
-        await run(two, "BEGIN")
-        await run(two, "ALTER TABLE a RENAME TO b")
-        await run(two, "CREATE TABLE c (i int)")
-        assert (await run(one, names), await run(two, names)) == ([("a",)], [("b c",)])
-        await run(two, "ROLLBACK")
-        assert await run(two, names) == [("a",)]
-        await run(two, "CREATE TABLE d (i int)")
-        assert await run(one, names) == [("a d",)]
-        assert await calls(run(one, names)) < 1.1 * work
+    await run(one, "CREATE TABLE a (i int)")
+    assert await run(one, names) == [("a",)]
+    work = await calls(run(one, names))
+    await run(two, "BEGIN")
+    await run(two, "ALTER TABLE a RENAME TO b")
+    await run(two, "CREATE TABLE c (i int)")
+    assert (await run(one, names), await run(two, names)) == ([("a",)], [("b c",)])
+    await run(two, "ROLLBACK")
+    assert await run(two, names) == [("a",)]
+    await run(two, "CREATE TABLE d (i int)")
+    assert await run(one, names) == [("a d",)]
+    assert await calls(run(one, names)) < 1.1 * work
 
 
-async def test_a_subquery_makes_the_rows_of_a_catalog_table_once() -> None:
+async def test_a_subquery_makes_the_rows_of_a_catalog_table_once(session: Session) -> None:
     """No index finds the rows of this table, so each look would make all of them."""
     sql = "SELECT count(*) FROM generate_series(1, {}) g WHERE g = 0 OR EXISTS (SELECT FROM pg_am WHERE amhandler = g)"
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, sql.format(1))
-        few, many = [await calls(run(session, sql.format(rows)), "shardforge.sql.virtual") for rows in (2, 50)]
-        assert 0 < many < 2 * few
+    await run(session, sql.format(1))
+    few, many = [await calls(run(session, sql.format(rows)), "shardforge.sql.virtual") for rows in (2, 50)]
+    assert 0 < many < 2 * few
 
 
-async def test_the_casts_of_a_function_are_found_without_making_the_others() -> None:
+async def test_the_casts_of_a_function_are_found_without_making_the_others(session: Session) -> None:
     """pg_dump asks so for each function."""
     sql = "SELECT count(*) FROM generate_series(1, 50) g WHERE g = 0 OR EXISTS (SELECT FROM pg_cast WHERE castfunc = g)"
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, sql)
-        [(casts,)] = await run(session, "SELECT count(*) FROM pg_cast")
-        assert 0 < await calls(run(session, sql), "shardforge.sql.virtual") / 50 < casts / 5
+    await run(session, sql)
+    [(casts,)] = await run(session, "SELECT count(*) FROM pg_cast")
+    assert 0 < await calls(run(session, sql), "shardforge.sql.virtual") / 50 < casts / 5

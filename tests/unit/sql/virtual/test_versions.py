@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, run_text, running_node, session_of
 from tests.wire import TRUSTING, Wire, query
@@ -26,7 +27,7 @@ async def test_clients_learn_the_version_at_start_up_and_when_it_changes() -> No
         assert await run(session, "SHOW server_version_num") == [("150000",)]
 
 
-async def test_cached_plans_and_kept_rows_follow_the_version() -> None:
+async def test_cached_plans_and_kept_rows_follow_the_version(one: Session, other: Session) -> None:
     asked = """SELECT version(), to_jsonb(c) ? 'relallfrozen', relnatts, to_regclass('pg_stat_checkpointer') > 0,
         ARRAY(SELECT name FROM pg_settings WHERE name IN ('lc_collate', 'transaction_timeout'))::text
         FROM pg_class c WHERE relname = 'pg_database'"""
@@ -36,72 +37,63 @@ async def test_cached_plans_and_kept_rows_follow_the_version() -> None:
         17: (False, 18, True, "{transaction_timeout}"),
         18: (True, 18, True, "{transaction_timeout}"),
     }
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        for version in (15, 18, 16, 17, 15):
-            await tell(one, version)
-            assert await run(other, asked) == [(f"PostgreSQL {version}.0 (ShardForge)", *answers[version])]
-        await run(one, "BEGIN")
-        await tell(one, 18)
-        assert [(await run(session, asked))[0][1:] for session in (one, other)] == [answers[18], answers[15]]
-        await run(one, "ROLLBACK")
-        assert await run(one, "SHOW shardforge.postgresql_version") == [("15",)]
+    for version in (15, 18, 16, 17, 15):
+        await tell(one, version)
+        assert await run(other, asked) == [(f"PostgreSQL {version}.0 (ShardForge)", *answers[version])]
+    await run(one, "BEGIN")
+    await tell(one, 18)
+    assert [(await run(session, asked))[0][1:] for session in (one, other)] == [answers[18], answers[15]]
+    await run(one, "ROLLBACK")
+    assert await run(one, "SHOW shardforge.postgresql_version") == [("15",)]
 
 
-async def test_only_a_database_has_a_version_and_only_a_known_one() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for value in (14, 19, "'x'", 16.1):
-            assert (await failure(session, TELL.format("shardforge", value))).sqlstate == "22023"
-        for place in ("", "ALTER SYSTEM", "ALTER ROLE shardforge", "ALTER ROLE shardforge IN DATABASE postgres"):
-            assert (await failure(session, f"{place} SET shardforge.postgresql_version = 16")).sqlstate == "55P02"
+async def test_only_a_database_has_a_version_and_only_a_known_one(session: Session) -> None:
+    for value in (14, 19, "'x'", 16.1):
+        assert (await failure(session, TELL.format("shardforge", value))).sqlstate == "22023"
+    for place in ("", "ALTER SYSTEM", "ALTER ROLE shardforge", "ALTER ROLE shardforge IN DATABASE postgres"):
+        assert (await failure(session, f"{place} SET shardforge.postgresql_version = 16")).sqlstate == "55P02"
 
 
-async def test_a_change_of_the_version_breaks_no_view() -> None:
-    async with running_node() as node:
-        inside, outside = session_of(node), session_of(node, database="postgres")
-        await run(inside, "CREATE MATERIALIZED VIEW harmless AS SELECT relname, 'x' AS x FROM pg_class WHERE false")
-        for text in ("SELECT daticulocale FROM pg_database", "SELECT substream FROM pg_subscription"):
-            await run(inside, f"CREATE VIEW v AS {text}")
-            for session in (inside, outside):
-                assert (await failure(session, TELL.format("shardforge", 17))).sqlstate == "2BP01"
-            await run(inside, "DROP VIEW v")
-        await tell(outside, 17)
+async def test_a_change_of_the_version_breaks_no_view(node: Node) -> None:
+    inside, outside = session_of(node), session_of(node, database="postgres")
+    await run(inside, "CREATE MATERIALIZED VIEW harmless AS SELECT relname, 'x' AS x FROM pg_class WHERE false")
+    for text in ("SELECT daticulocale FROM pg_database", "SELECT substream FROM pg_subscription"):
+        await run(inside, f"CREATE VIEW v AS {text}")
+        for session in (inside, outside):
+            assert (await failure(session, TELL.format("shardforge", 17))).sqlstate == "2BP01"
+        await run(inside, "DROP VIEW v")
+    await tell(outside, 17)
 
 
-async def test_version_15_shows_only_privileges_that_it_knows() -> None:
+async def test_version_15_shows_only_privileges_that_it_knows(session: Session) -> None:
     asked = """SELECT relacl[2:], has_table_privilege('ann', oid, 'MAINTAIN'),
         has_table_privilege('bob', oid, 'MAINTAIN'),
         (SELECT count(*) FROM pg_auth_members WHERE member = 'cy'::regrole) FROM pg_class WHERE relname = 't'"""
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE t (); CREATE ROLE ann; CREATE ROLE bob; CREATE ROLE cy IN ROLE pg_maintain;
-            GRANT ALL ON t TO ann; GRANT MAINTAIN ON t TO bob; GRANT ann TO cy WITH INHERIT FALSE, SET FALSE""",
-        )
-        assert (await run_text(session, asked))[0] == [["{ann=arwdDxt/shardforge}", "f", "t", "0"]]
-        await tell(session, 17)
-        assert (await run_text(session, asked))[0] == [["{ann=arwdDxtm/shardforge,bob=m/shardforge}", "t", "t", "2"]]
-        await tell(session, 15)
-        await run(session, "REVOKE ALL ON t FROM bob")
-        assert (await run_text(session, asked))[0] == [["{ann=arwdDxt/shardforge}", "f", "f", "0"]]
+    await run_script(
+        session,
+        """CREATE TABLE t (); CREATE ROLE ann; CREATE ROLE bob; CREATE ROLE cy IN ROLE pg_maintain;
+        GRANT ALL ON t TO ann; GRANT MAINTAIN ON t TO bob; GRANT ann TO cy WITH INHERIT FALSE, SET FALSE""",
+    )
+    assert (await run_text(session, asked))[0] == [["{ann=arwdDxt/shardforge}", "f", "t", "0"]]
+    await tell(session, 17)
+    assert (await run_text(session, asked))[0] == [["{ann=arwdDxtm/shardforge,bob=m/shardforge}", "t", "t", "2"]]
+    await tell(session, 15)
+    await run(session, "REVOKE ALL ON t FROM bob")
+    assert (await run_text(session, asked))[0] == [["{ann=arwdDxt/shardforge}", "f", "f", "0"]]
 
 
-async def test_the_owners_code_does_not_run_with_the_search_path_of_a_maintainer() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
-                AS $$ BEGIN RAISE WARNING '%', current_setting('search_path'); RETURN $1; END $$;
-            CREATE MATERIALIZED VIEW m AS SELECT f(a) AS a FROM generate_series(1, 1) a; CREATE INDEX i ON m (f(a));
-            CREATE ROLE ann IN ROLE pg_maintain; SET ROLE ann; CLUSTER m USING i""",
-        )
-        for text in ("REFRESH MATERIALIZED VIEW m", "REINDEX TABLE m", "REINDEX INDEX CONCURRENTLY i", "ANALYZE m"):
-            session.notices.clear()
-            await run(session, text)
-            assert {notice.message for _, notice in session.notices} == {"pg_catalog, pg_temp"}, text
+async def test_the_owners_code_does_not_run_with_the_search_path_of_a_maintainer(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+            AS $$ BEGIN RAISE WARNING '%', current_setting('search_path'); RETURN $1; END $$;
+        CREATE MATERIALIZED VIEW m AS SELECT f(a) AS a FROM generate_series(1, 1) a; CREATE INDEX i ON m (f(a));
+        CREATE ROLE ann IN ROLE pg_maintain; SET ROLE ann; CLUSTER m USING i""",
+    )
+    for text in ("REFRESH MATERIALIZED VIEW m", "REINDEX TABLE m", "REINDEX INDEX CONCURRENTLY i", "ANALYZE m"):
+        session.notices.clear()
+        await run(session, text)
+        assert {notice.message for _, notice in session.notices} == {"pg_catalog, pg_temp"}, text
 
 
 async def test_newer_options_of_replication_are_obeyed_or_refused() -> None:
@@ -121,15 +113,13 @@ async def test_newer_options_of_replication_are_obeyed_or_refused() -> None:
         assert (await client.read())[0] == b"W"
 
 
-async def test_the_planner_estimates_by_restored_statistics() -> None:
+async def test_the_planner_estimates_by_restored_statistics(node: Node, session: Session) -> None:
     place = "'schemaname', 'public', 'relname', 't'"
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            f"""CREATE TABLE t (a int); SELECT pg_restore_relation_stats({place}, 'reltuples', 8000::real);
-            SELECT pg_restore_attribute_stats({place}, 'attname', 'a', 'inherited', false,
-                'most_common_vals', '{{7}}', 'most_common_freqs', '{{0.25}}'::real[])""",
-        )
-        assert await run(session, f"SELECT pg_restore_relation_stats({place}, 'reltuples', 'NaN'::real)") == [(False,)]
-        assert "rows=2000" in (await run(session_of(node), "EXPLAIN SELECT * FROM t WHERE a = 7"))[0][0]
+    await run_script(
+        session,
+        f"""CREATE TABLE t (a int); SELECT pg_restore_relation_stats({place}, 'reltuples', 8000::real);
+        SELECT pg_restore_attribute_stats({place}, 'attname', 'a', 'inherited', false,
+            'most_common_vals', '{{7}}', 'most_common_freqs', '{{0.25}}'::real[])""",
+    )
+    assert await run(session, f"SELECT pg_restore_relation_stats({place}, 'reltuples', 'NaN'::real)") == [(False,)]
+    assert "rows=2000" in (await run(session_of(node), "EXPLAIN SELECT * FROM t WHERE a = 7"))[0][0]
