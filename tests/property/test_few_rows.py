@@ -119,60 +119,45 @@ def test_the_short_way_leads_to_the_same_rows(sharding: str, monkeypatch: pytest
     assert sum(taken) > 50, "most queries went the other way"
 
 
-def test_many_rows_take_the_operators(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int)")
-            await run(session, "CREATE INDEX ON t (a)")
-            await run(session, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 500) g")
-            for _ in range(3):
-                assert len(await run(session, "SELECT id FROM t WHERE a = 1")) == 500
-                assert await run(session, "SELECT id FROM t WHERE a = 1 ORDER BY id LIMIT 2") == [(1,), (2,)]
-
-    asyncio.run(main())
+async def test_many_rows_take_the_operators(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int)")
+    await run(session, "CREATE INDEX ON t (a)")
+    await run(session, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 500) g")
+    for _ in range(3):
+        assert len(await run(session, "SELECT id FROM t WHERE a = 1")) == 500
+        assert await run(session, "SELECT id FROM t WHERE a = 1 ORDER BY id LIMIT 2") == [(1,), (2,)]
 
 
-def test_who_may_not_read_a_table_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            one, two = session_of(node), session_of(node)
-            await run(one, "CREATE TABLE t (id int PRIMARY KEY, a int UNIQUE)")
-            await run(one, "INSERT INTO t VALUES (1, 2)")
-            await run(one, "BEGIN")
-            await run(one, "LOCK TABLE t")
-            for sql in ("SELECT a FROM t WHERE id = 1", "SELECT id FROM t WHERE a = 2"):
-                waiting = asyncio.create_task(run(two, sql))
-                done, _ = await asyncio.wait({waiting}, timeout=0.05)
-                assert not done, sql
-                waiting.cancel()
-                await asyncio.gather(waiting, return_exceptions=True)
-                await two.fail()
-
-    asyncio.run(main())
+async def test_who_may_not_read_a_table_waits(one: Session, two: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    await run(one, "CREATE TABLE t (id int PRIMARY KEY, a int UNIQUE)")
+    await run(one, "INSERT INTO t VALUES (1, 2)")
+    await run(one, "BEGIN")
+    await run(one, "LOCK TABLE t")
+    for sql in ("SELECT a FROM t WHERE id = 1", "SELECT id FROM t WHERE a = 2"):
+        waiting = asyncio.create_task(run(two, sql))
+        done, _ = await asyncio.wait({waiting}, timeout=0.05)
+        assert not done, sql
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
+        await two.fail()
 
 
-def test_the_plans_that_qualify() -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int UNIQUE, b int)")
-            for sql, short in {
-                "SELECT b FROM t WHERE a = 1": True,
-                "SELECT b FROM t WHERE a = 1 ORDER BY b LIMIT 21": True,
-                "SELECT b FROM t WHERE b = 1": False,
-                "SELECT t.b, u.b FROM t JOIN t u ON u.id = t.b WHERE t.id = 1": True,
-                "SELECT random() FROM t WHERE a = 1": False,
-                "SELECT b FROM t WHERE a = 1 FOR UPDATE": False,
-                "SELECT count(*) FROM t WHERE a = 1": True,
-                "SELECT count(*) FROM t WHERE a = 1 GROUP BY b": True,
-                "SELECT count(DISTINCT b) FROM t WHERE a = 1": True,
-                "SELECT b FROM t ORDER BY id LIMIT 5": True,
-                "SELECT relname FROM pg_class WHERE oid = 1": False,
-            }.items():
-                prepared = session.prepare(sql)
-                assert prepared is not None
-                assert isinstance(prepared.executable, Executable)
-                assert isinstance(prepared.executable.short_query, short_query.ShortQuery) is short, sql
-
-    asyncio.run(main())
+async def test_the_plans_that_qualify(session: Session) -> None:
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int UNIQUE, b int)")
+    for sql, short in {
+        "SELECT b FROM t WHERE a = 1": True,
+        "SELECT b FROM t WHERE a = 1 ORDER BY b LIMIT 21": True,
+        "SELECT b FROM t WHERE b = 1": False,
+        "SELECT t.b, u.b FROM t JOIN t u ON u.id = t.b WHERE t.id = 1": True,
+        "SELECT random() FROM t WHERE a = 1": False,
+        "SELECT b FROM t WHERE a = 1 FOR UPDATE": False,
+        "SELECT count(*) FROM t WHERE a = 1": True,
+        "SELECT count(*) FROM t WHERE a = 1 GROUP BY b": True,
+        "SELECT count(DISTINCT b) FROM t WHERE a = 1": True,
+        "SELECT b FROM t ORDER BY id LIMIT 5": True,
+        "SELECT relname FROM pg_class WHERE oid = 1": False,
+    }.items():
+        prepared = session.prepare(sql)
+        assert prepared is not None
+        assert isinstance(prepared.executable, Executable)
+        assert isinstance(prepared.executable.short_query, short_query.ShortQuery) is short, sql

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from itertools import islice
 
 from tests.inprocess import run, running_node, session_of
@@ -17,18 +16,15 @@ FOUND = (
 )
 
 
-def test_columns_and_rows_give_the_same_answer() -> None:
+async def test_columns_and_rows_give_the_same_answer() -> None:
     seed = 2
 
-    async def main() -> None:
-        async with running_node(CONFIG) as node:
-            session = session_of(node)
-            for sql in statements(seed):
-                await run(session, sql)
-            for sql in (*FOUND, *islice(Queries(seed), 40)):
-                by_columns, by_rows = await compare(session, sql)
-                if not isinstance(by_rows, str):  # DuckDB need not compute what decides nothing, nor find its error
-                    assert by_columns == by_rows, sql
-            assert node.telemetry.columnar_queries_total > 20
-
-    asyncio.run(main())
+    async with running_node(CONFIG) as node:
+        session = session_of(node)
+        for sql in statements(seed):
+            await run(session, sql)
+        for sql in (*FOUND, *islice(Queries(seed), 40)):
+            by_columns, by_rows = await compare(session, sql)
+            if not isinstance(by_rows, str):  # DuckDB need not compute what decides nothing, nor find its error
+                assert by_columns == by_rows, sql
+        assert node.telemetry.columnar_queries_total > 20

@@ -17,7 +17,7 @@ from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.inprocess import MEMORY, failure, run, running_node
+from tests.inprocess import MEMORY, failure, run, running_node, session_of
 
 SCHEMA = """
 CREATE ROLE reader LOGIN PASSWORD 'secret';
@@ -61,11 +61,6 @@ INSERT INTO log SELECT now(), 'event ' || i FROM generate_series(1, 50) i;
 """
 
 Scenario = Callable[[Node, Archive], Awaitable[None]]
-
-
-def session_of(node: Node, database: str = "shardforge") -> Session:
-    assert node.instance is not None, "running"
-    return Session(node.instance, user="shardforge", database=database)
 
 
 async def script(session: Session, text: str) -> None:
@@ -190,7 +185,7 @@ def test_any_moment_comes_back_where_every_change_was_kept(tmp_path: Path) -> No
                 cluster_of(node), archive, moment, 0, Selection("shardforge", "", f"then{number}")
             )
             assert found.at == moment
-            then = session_of(node, f"then{number}")
+            then = session_of(node, database=f"then{number}")
             assert await run(then, "SELECT id, v FROM t ORDER BY id") == rows
 
     play(tmp_path, scenario)
@@ -244,7 +239,7 @@ def test_a_database_comes_back_beside_the_living_one(tmp_path: Path) -> None:
         with pytest.raises(DatabaseError, match="not empty"):
             await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge"))
         await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "", "before"))
-        await check(session_of(node, "before"))
+        await check(session_of(node, database="before"))
         assert await run(session, "SELECT count(*) FROM visit") == [(0,)]
 
     play(tmp_path, scenario)
@@ -261,7 +256,7 @@ def test_what_is_temporary_does_not_come_back(tmp_path: Path) -> None:
         names = "SELECT * FROM (SELECT typname FROM pg_type UNION SELECT proname FROM pg_proc) _(n) WHERE n = 'brief'"
         assert await run(session, names) == [("brief",)]
         for database in ("restored", "copied"):
-            assert await run(session_of(node, database), names) == []
+            assert await run(session_of(node, database=database), names) == []
 
     play(tmp_path, scenario)
 

@@ -22,8 +22,8 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.state import moment_of
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.node import Node
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import run, session_of
 
 KEY = b"k" * 64 + b"\n"
 
@@ -56,17 +56,13 @@ class Site:
         return [one.backup for one in await upkeep.verify(await self.archive(), only) if one.problem]
 
 
-def at_site(test):
-    async def whole() -> None:
-        async with running_node() as node:
-            await run(session_of(node), "CREATE TABLE counter AS SELECT 0 AS n")
-            with tempfile.TemporaryDirectory() as folder:
-                await test(Site(node, Path(folder, "backups")))
-
-    asyncio.run(whole())
+@async_fixture
+async def site(node):
+    await run(session_of(node), "CREATE TABLE counter AS SELECT 0 AS n")
+    with tempfile.TemporaryDirectory() as folder:
+        yield Site(node, Path(folder, "backups"))
 
 
-@given_by(at_site)
 async def test_a_damaged_manifest_costs_only_the_backups_that_need_it(site):
     first, second, third = await site.back_up(), await site.back_up(full=True), await site.back_up()
     manifest = site.folder / second.id / "manifest"
@@ -95,7 +91,6 @@ class CutOff(StoredPlace):
         await super().put(name, data)
 
 
-@given_by(at_site)
 async def test_an_interrupted_backup_that_is_damaged_begins_anew(site):
     for count, file in enumerate(("started", "000001.sfb"), 1):
         with pytest.raises(StorageError, match="cut"):
@@ -108,7 +103,6 @@ async def test_an_interrupted_backup_that_is_damaged_begins_anew(site):
         assert await site.restored() == (2 * count, [])
 
 
-@given_by(at_site)
 async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(site):
     class Full(StoredPlace):
         async def put(self, name: str, data: bytes) -> None:
@@ -124,7 +118,6 @@ async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(si
     assert (await site.back_up()).id == name
 
 
-@given_by(at_site)
 async def test_a_backup_that_ends_while_another_begins_stays(site):
     first = await site.back_up()
 
@@ -144,7 +137,6 @@ async def test_a_backup_that_ends_while_another_begins_stays(site):
     assert await (await site.archive()).backups() == [first, second]
 
 
-@given_by(at_site)
 async def test_backups_need_no_right_to_delete(site):
     class Locked(StoredPlace):
         async def delete(self, names: Iterable[str]) -> None:
@@ -157,7 +149,6 @@ async def test_backups_need_no_right_to_delete(site):
     assert await site.restored() == (3, [])
 
 
-@given_by(at_site)
 async def test_old_versions_are_kept_while_a_file_is_on_its_way(site):
     renewed = asyncio.Event()
     keep = site.cluster.keep
@@ -179,7 +170,6 @@ async def test_old_versions_are_kept_while_a_file_is_on_its_way(site):
         assert (await site.back_up(Slow)).full
 
 
-@given_by(at_site)
 async def test_only_the_owner_reads_backups(site):
     await site.back_up()
     modes = {(path.is_dir(), stat.S_IMODE(path.stat().st_mode)) for path in (site.folder, *site.folder.rglob("*"))}
@@ -212,7 +202,6 @@ async def test_the_line_end_of_a_key_file_does_not_matter(tmp_path: Path, made_w
         await Archive.open(place, KEY[1:])
 
 
-@given_by(at_site)
 async def test_an_interrupted_restore_says_how_to_go_on_after_a_newer_backup(site):
     await site.back_up()
     archive, wanted = await site.archive(), Selection("shardforge", "counter", "back")

@@ -108,65 +108,59 @@ async def test_a_backup_beside_run_has_the_moments_at_once_and_the_next_goes_on_
         assert (await site.protected())[(await site.archive()).header.place].timestamp == last.until
 
 
-async def test_backups_without_run_let_the_cluster_keep_no_versions(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path / "daily")
-        await site.back_up(to=tmp_path / "other", **RUN)
-        made = [await site.back_up() for _ in range(2)]
-        assert [backup.since for backup in made] == [backup.until for backup in made]
-        assert sum(row.versions for row in (await site.protected()).values()) == 1
+async def test_backups_without_run_let_the_cluster_keep_no_versions(node: Node, tmp_path) -> None:
+    site = Site(node, tmp_path / "daily")
+    await site.back_up(to=tmp_path / "other", **RUN)
+    made = [await site.back_up() for _ in range(2)]
+    assert [backup.since for backup in made] == [backup.until for backup in made]
+    assert sum(row.versions for row in (await site.protected()).values()) == 1
 
 
-async def test_a_run_with_a_short_interval_does_not_shorten_what_is_kept_for_another(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        await site.back_up(keep_seconds=86400)
-        await site.back_up(keep_seconds=10)
-        assert (await site.cluster.hold(f"{(await site.archive()).header.place}+look")).keep_seconds > 86000
+async def test_a_run_with_a_short_interval_does_not_shorten_what_is_kept_for_another(node: Node, tmp_path) -> None:
+    site = Site(node, tmp_path)
+    await site.back_up(keep_seconds=86400)
+    await site.back_up(keep_seconds=10)
+    assert (await site.cluster.hold(f"{(await site.archive()).header.place}+look")).keep_seconds > 86000
 
 
-async def test_run_loses_nothing_while_it_waits_for_a_backup_that_outlasts_its_protection(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        first = await site.back_up(**RUN)
-        name = (await site.archive()).header.place
-        await site.back_up(".sfb", lambda: site.cluster.release(name))
-        await site.back_up(**RUN)
-        await site.check_moments(first.until)
+async def test_run_loses_nothing_while_it_waits_for_a_backup_that_outlasts_its_protection(node: Node, tmp_path) -> None:
+    site = Site(node, tmp_path)
+    first = await site.back_up(**RUN)
+    name = (await site.archive()).header.place
+    await site.back_up(".sfb", lambda: site.cluster.release(name))
+    await site.back_up(**RUN)
+    await site.check_moments(first.until)
 
 
-async def test_whoever_finishes_the_first_backup_of_run_keeps_the_changes_after_it(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        with pytest.raises(StorageError, match="cut"):
-            await site.back_up(".sfb", cut_off, **RUN)
-        first = await site.back_up()
-        await site.back_up(**RUN)
-        await site.check_moments(first.until)
+async def test_whoever_finishes_the_first_backup_of_run_keeps_the_changes_after_it(node: Node, tmp_path) -> None:
+    site = Site(node, tmp_path)
+    with pytest.raises(StorageError, match="cut"):
+        await site.back_up(".sfb", cut_off, **RUN)
+    first = await site.back_up()
+    await site.back_up(**RUN)
+    await site.check_moments(first.until)
 
 
 @pytest.mark.usefixtures("machines")
 @pytest.mark.parametrize("inner", [{}, RUN], ids=["create", "run"])
 @pytest.mark.parametrize("outer", [{}, RUN], ids=["create", "run"])
-async def test_two_first_backups_at_once_leave_no_gap_after_that_of_run(tmp_path, outer, inner) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        await site.back_up("/manifest", lambda: site.back_up(**inner), **outer)
-        last = await site.back_up(**RUN)
-        older, newer, _ = await (await site.archive()).backups()
-        await site.check_moments(older.until if outer else newer.until if inner else last.until)
+async def test_two_first_backups_at_once_leave_no_gap_after_that_of_run(node: Node, tmp_path, outer, inner) -> None:
+    site = Site(node, tmp_path)
+    await site.back_up("/manifest", lambda: site.back_up(**inner), **outer)
+    last = await site.back_up(**RUN)
+    older, newer, _ = await (await site.archive()).backups()
+    await site.check_moments(older.until if outer else newer.until if inner else last.until)
 
 
-async def test_a_backup_whose_base_is_removed_meanwhile_fails_and_costs_no_moment(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        first = await site.back_up(**RUN)
-        archive = await site.archive()
-        with pytest.raises(StorageError, match="removed or damaged meanwhile"):
-            await site.back_up("/manifest", lambda: archive.remove(first.id), **RUN)
-        last = await site.back_up(**RUN)
-        assert list(moments(await archive.backups())) == [(first.until, last.until)]
-        await site.check_moments(first.until)
+async def test_a_backup_whose_base_is_removed_meanwhile_fails_and_costs_no_moment(node: Node, tmp_path) -> None:
+    site = Site(node, tmp_path)
+    first = await site.back_up(**RUN)
+    archive = await site.archive()
+    with pytest.raises(StorageError, match="removed or damaged meanwhile"):
+        await site.back_up("/manifest", lambda: archive.remove(first.id), **RUN)
+    last = await site.back_up(**RUN)
+    assert list(moments(await archive.backups())) == [(first.until, last.until)]
+    await site.check_moments(first.until)
 
 
 @pytest.mark.usefixtures("machines")
@@ -290,14 +284,13 @@ async def test_a_cluster_from_a_copy_of_the_disks_is_refused_once_the_original_h
         await site.back_up()
 
 
-async def test_a_recovered_cluster_continues_no_backup_of_its_predecessor(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        await site.back_up()
-        site.instance.cluster_id = "recovered"
-        with pytest.raises(StorageError, match="cut"):
-            await site.back_up("started", cut_off, take_over=True)
-        assert (await site.back_up()).full
+async def test_a_recovered_cluster_continues_no_backup_of_its_predecessor(node: Node, tmp_path) -> None:
+    site = Site(node, tmp_path)
+    await site.back_up()
+    site.instance.cluster_id = "recovered"
+    with pytest.raises(StorageError, match="cut"):
+        await site.back_up("started", cut_off, take_over=True)
+    assert (await site.back_up()).full
 
 
 async def test_a_node_of_the_previous_release_is_known_by_the_backups_that_it_remembers(tmp_path) -> None:

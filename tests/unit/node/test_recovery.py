@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.adapters.blocking import ThreadBlocking
 from shardforge.adapters.clock import SystemClock
 from shardforge.config import Config
 from shardforge.errors import StorageError
@@ -23,10 +22,9 @@ from shardforge.shard.state.command import Commit, encode
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.reshaping import settled
-from tests.stores import open_store
+from tests.stores import put_rows, running_store
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
 LOW, HIGH = b"h\x00\x00low", b"h\xff\x00high"
@@ -50,28 +48,16 @@ def test_everything_in_the_log_counts_but_changes_of_members() -> None:
 
 async def write(path: Path, value: bytes, *, mapped: bool = True) -> int:
     """Both shards of a node's directory get a row; made first if need be. The timestamp that was given last."""
-    directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
-    store = await open_store(directory, CONFIG, SystemClock(), ThreadBlocking())
-    if mapped:
-        await settled(store)
-    transaction = store.coordinator.begin(Isolation.READ_COMMITTED)
-    await transaction.lock([LOW, HIGH], LockStrength.UPDATE, WaitPolicy.BLOCK)
-    for key in (LOW, HIGH):
-        transaction.put(key, value)
-    await transaction.commit()
-    last = store.oracle.last
-    await store.close()
-    directory.close()
-    return last
+    async with running_store(path, CONFIG, threads=8) as store:
+        if mapped:
+            await settled(store)
+        await put_rows(store, {LOW: value, HIGH: value})
+        return store.oracle.last
 
 
 async def read(path: Path) -> list[bytes | None]:
-    directory = DataDirectory.open(path, node_id=1, cluster_name="shardforge")
-    store = await open_store(directory, CONFIG, SystemClock(), ThreadBlocking())
-    found = [await store.coordinator.read_latest(key) for key in (LOW, HIGH)]
-    await store.close()
-    directory.close()
-    return found
+    async with running_store(path, CONFIG, threads=8) as store:
+        return [await store.coordinator.read_latest(key) for key in (LOW, HIGH)]
 
 
 def of_three(path: Path) -> None:

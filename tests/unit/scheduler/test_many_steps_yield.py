@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardforge.scheduler import yielding
-from tests.inprocess import run, run_script, running_node, session_of
+from tests.inprocess import run, run_script, session_of
 from tests.yields import Counting, loops_without_yield
 
 pytestmark = pytest.mark.interpreted
@@ -24,38 +24,33 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-async def test_each_step_may_end_a_turn(name):
-    async with running_node() as node:
-        session, counting = session_of(node), Counting()
-        await run(session, TWICE)
-        await run_script(session, CASES[name])  # binding yields too: the second run has the plan
-        yielding.use(counting)
-        try:
-            await run_script(session, CASES[name])
-        finally:
-            yielding.use(None)
-        assert counting.yields >= STEPS
+async def test_each_step_may_end_a_turn(node, name):
+    session, counting = session_of(node), Counting()
+    await run(session, TWICE)
+    await run_script(session, CASES[name])  # binding yields too: the second run has the plan
+    yielding.use(counting)
+    try:
+        await run_script(session, CASES[name])
+    finally:
+        yielding.use(None)
+    assert counting.yields >= STEPS
 
 
-async def test_the_spans_of_a_long_list_are_made_between_yield_points():
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (a int, b int, PRIMARY KEY (a, b)) WITH (sharding = 'range')")
-        listed = run(session, "SELECT * FROM t WHERE a = ANY (ARRAY(SELECT generate_series(1, 300)))")
-        assert "keyspace.py" not in str(await loops_without_yield(listed, 300))
+async def test_the_spans_of_a_long_list_are_made_between_yield_points(session):
+    await run(session, "CREATE TABLE t (a int, b int, PRIMARY KEY (a, b)) WITH (sharding = 'range')")
+    listed = run(session, "SELECT * FROM t WHERE a = ANY (ARRAY(SELECT generate_series(1, 300)))")
+    assert "keyspace.py" not in str(await loops_without_yield(listed, 300))
 
 
-async def test_a_parameter_that_is_set_again_and_again_is_undone_in_one_step():
-    async with running_node() as node:
-        session = session_of(node)
-        often = f"SELECT set_config('app.n', g::text, false) FROM generate_series(1, {STEPS}) g"
-        await run_script(
-            session, f"SET app.n = 'before'; COMMIT; BEGIN; {often}; SAVEPOINT a; SET app.n = 'x'; {often} LIMIT 7"
-        )
-        assert session.settings.mark() < 10
-        await run(session, "ROLLBACK TO a")
-        assert await run(session, "SHOW app.n") == [(str(STEPS),)]
-        await run_script(session, "SET app.n = 'y'; ROLLBACK TO a")
-        assert await run(session, "SHOW app.n") == [(str(STEPS),)]
-        await run(session, "ROLLBACK")
-        assert await run(session, "SHOW app.n") == [("before",)]
+async def test_a_parameter_that_is_set_again_and_again_is_undone_in_one_step(session):
+    often = f"SELECT set_config('app.n', g::text, false) FROM generate_series(1, {STEPS}) g"
+    await run_script(
+        session, f"SET app.n = 'before'; COMMIT; BEGIN; {often}; SAVEPOINT a; SET app.n = 'x'; {often} LIMIT 7"
+    )
+    assert session.settings.mark() < 10
+    await run(session, "ROLLBACK TO a")
+    assert await run(session, "SHOW app.n") == [(str(STEPS),)]
+    await run_script(session, "SET app.n = 'y'; ROLLBACK TO a")
+    assert await run(session, "SHOW app.n") == [(str(STEPS),)]
+    await run(session, "ROLLBACK")
+    assert await run(session, "SHOW app.n") == [("before",)]

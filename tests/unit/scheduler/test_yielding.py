@@ -23,9 +23,11 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
+from shardforge.sql.session.session import Session
 from shardforge.sql.types.json.long_trees import LongList
 from shardforge.sql.types.values import Jsonb
-from tests.inprocess import run, running_node, session_of
+from tests.asynchronous import given_by
+from tests.inprocess import run, session_of
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
 
 pytestmark = pytest.mark.interpreted  # the length of a turn is a constant in the compiled build
@@ -126,37 +128,34 @@ async def test_what_paced_work_tries_is_declined_too() -> None:
     assert working.result() == 5
 
 
-async def test_a_short_join_sees_one_state_though_it_takes_long() -> None:
-    async with running_node() as node:
-        reader, writer = session_of(node), session_of(node)
-        await run(writer, "CREATE TABLE t (k int, id int, n int, PRIMARY KEY (k, id))")
-        await run(writer, "CREATE TABLE u (id int PRIMARY KEY, n int)")
-        await run(writer, "INSERT INTO t SELECT g / 90, g, 0 FROM generate_series(0, 2000) g")
-        await run(writer, "INSERT INTO u SELECT g, 0 FROM generate_series(0, 2000) g")
-        long = "md5(repeat('x', 30000000 + t.id % 2)) <> ''"  # it yields between the two tables
-        query = f"SELECT t.n - u.n FROM t JOIN u ON u.id = t.id WHERE t.k = 0 AND t.id = 1 AND {long}"
-        both = "WITH a AS (UPDATE t SET n = n + 1 WHERE k = 0 AND id = 1) UPDATE u SET n = n + 1 WHERE id = 1"
-        await run(writer, both)
-        reader.prepare(query)
-        reading = asyncio.ensure_future(yielding.preemptible(run(reader, query)))
+async def test_a_short_join_sees_one_state_though_it_takes_long(node: Node) -> None:
+    reader, writer = session_of(node), session_of(node)
+    await run(writer, "CREATE TABLE t (k int, id int, n int, PRIMARY KEY (k, id))")
+    await run(writer, "CREATE TABLE u (id int PRIMARY KEY, n int)")
+    await run(writer, "INSERT INTO t SELECT g / 90, g, 0 FROM generate_series(0, 2000) g")
+    await run(writer, "INSERT INTO u SELECT g, 0 FROM generate_series(0, 2000) g")
+    long = "md5(repeat('x', 30000000 + t.id % 2)) <> ''"  # it yields between the two tables
+    query = f"SELECT t.n - u.n FROM t JOIN u ON u.id = t.id WHERE t.k = 0 AND t.id = 1 AND {long}"
+    both = "WITH a AS (UPDATE t SET n = n + 1 WHERE k = 0 AND id = 1) UPDATE u SET n = n + 1 WHERE id = 1"
+    await run(writer, both)
+    reader.prepare(query)
+    reading = asyncio.ensure_future(yielding.preemptible(run(reader, query)))
+    await asyncio.sleep(0)
+    await run(writer, both)
+    assert not reading.done()
+    assert await reading == [(0,)]
+
+
+async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound(one: Session, other: Session) -> None:
+    await run(other, "CREATE TABLE t (n int)")
+    columns = ", ".join(f"n + {number} AS c{number}" for number in range(300))
+    prepared = one.prepare(f"CREATE VIEW v AS SELECT {columns} FROM t")
+    making = asyncio.ensure_future(yielding.preemptible(one.run(prepared)))
+    for _ in range(30 * slices.LOOP_TURNS):
         await asyncio.sleep(0)
-        await run(writer, both)
-        assert not reading.done()
-        assert await reading == [(0,)]
-
-
-async def test_a_view_is_refused_when_its_table_is_dropped_while_it_is_bound() -> None:
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        await run(other, "CREATE TABLE t (n int)")
-        columns = ", ".join(f"n + {number} AS c{number}" for number in range(300))
-        prepared = one.prepare(f"CREATE VIEW v AS SELECT {columns} FROM t")
-        making = asyncio.ensure_future(yielding.preemptible(one.run(prepared)))
-        for _ in range(30 * slices.LOOP_TURNS):
-            await asyncio.sleep(0)
-        await run(other, "DROP TABLE t")
-        with pytest.raises(DatabaseError, match='relation "t" does not exist'):
-            await making
+    await run(other, "DROP TABLE t")
+    with pytest.raises(DatabaseError, match='relation "t" does not exist'):
+        await making
 
 
 async def test_short_steps_without_a_wait_between_them_add_up_to_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -377,45 +376,39 @@ async def test_others_run_while_a_thread_works() -> None:
     assert await working is True
 
 
-async def test_a_statement_over_many_rows_lets_others_have_turns() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        query = """
-            SELECT count(*), max(n) FROM (
-                SELECT a % 7 AS k, row_number() OVER (ORDER BY a DESC) AS n
-                FROM generate_series(1, 5000) a WHERE a % 3 > 0
-            ) x JOIN (VALUES (1), (2)) AS y (k) ON x.k = y.k
-        """
-        working = asyncio.ensure_future(yielding.preemptible(run(session, query)))
-        assert await counting(working) > 2 * 5000 // yielding.ROWS
-        alone = await run(session, query)
-        assert working.result() == alone
+async def test_a_statement_over_many_rows_lets_others_have_turns(session: Session) -> None:
+    query = """
+        SELECT count(*), max(n) FROM (
+            SELECT a % 7 AS k, row_number() OVER (ORDER BY a DESC) AS n
+            FROM generate_series(1, 5000) a WHERE a % 3 > 0
+        ) x JOIN (VALUES (1), (2)) AS y (k) ON x.k = y.k
+    """
+    working = asyncio.ensure_future(yielding.preemptible(run(session, query)))
+    assert await counting(working) > 2 * 5000 // yielding.ROWS
+    alone = await run(session, query)
+    assert working.result() == alone
 
 
-def test_a_simple_query_whose_values_take_long_to_write_is_answered_once() -> None:
-    async def test(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            await client.ask(query("CREATE TABLE document (id int PRIMARY KEY, j jsonb)"))
-            await client.ask(query("INSERT INTO document SELECT 1, jsonb_agg(a) FROM generate_series(1, 2000) a"))
-            text = "[" + ", ".join(map(str, range(1, 2001))) + "]"
-            for _ in range(3):
-                told = await client.ask(query("SELECT j FROM document WHERE id = 1"))
-                assert told == ["T", f"D {text}", "C SELECT 1", "Z I"]
-
-    with_node(test)
+@given_by(with_node)
+async def test_a_simple_query_whose_values_take_long_to_write_is_answered_once(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        await client.ask(query("CREATE TABLE document (id int PRIMARY KEY, j jsonb)"))
+        await client.ask(query("INSERT INTO document SELECT 1, jsonb_agg(a) FROM generate_series(1, 2000) a"))
+        text = "[" + ", ".join(map(str, range(1, 2001))) + "]"
+        for _ in range(3):
+            told = await client.ask(query("SELECT j FROM document WHERE id = 1"))
+            assert told == ["T", f"D {text}", "C SELECT 1", "Z I"]
 
 
-def test_a_commit_that_has_much_to_do_is_carried_out_and_lets_others_have_turns() -> None:
-    async def test(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            await client.ask(query("CREATE TABLE kept AS SELECT a, a % 7 AS b FROM generate_series(1, 3000) a"))
-            held = parse("DECLARE h CURSOR WITH HOLD FOR SELECT DISTINCT b, upper(b::text) FROM kept")
-            asked = asyncio.ensure_future(client.ask(held + bind() + execute() + SYNC))
-            assert await counting(asked) > 3000 // yielding.ROWS
-            assert asked.result() == ["1", "2", "C DECLARE CURSOR", "Z I"]
-            assert (await client.ask(query("FETCH ALL FROM h")))[-2:] == ["C FETCH 7", "Z I"]
-
-    with_node(test)
+@given_by(with_node)
+async def test_a_commit_that_has_much_to_do_is_carried_out_and_lets_others_have_turns(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        await client.ask(query("CREATE TABLE kept AS SELECT a, a % 7 AS b FROM generate_series(1, 3000) a"))
+        held = parse("DECLARE h CURSOR WITH HOLD FOR SELECT DISTINCT b, upper(b::text) FROM kept")
+        asked = asyncio.ensure_future(client.ask(held + bind() + execute() + SYNC))
+        assert await counting(asked) > 3000 // yielding.ROWS
+        assert asked.result() == ["1", "2", "C DECLARE CURSOR", "Z I"]
+        assert (await client.ask(query("FETCH ALL FROM h")))[-2:] == ["C FETCH 7", "Z I"]
 
 
 def test_sorting_in_portions_is_stable_sorting(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -429,12 +422,10 @@ def test_sorting_in_portions_is_stable_sorting(monkeypatch: pytest.MonkeyPatch) 
             )
 
 
-def test_a_known_statement_with_literals_that_take_long_to_read() -> None:
-    async def converse(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            for count in (300, 400, 500):
-                numbers = ",".join(map(str, range(count)))
-                answer = await client.ask(query(f"SELECT cardinality('{{{numbers}}}'::int[])"))
-                assert answer == ["T", f"D {count}", "C SELECT 1", "Z I"]
-
-    with_node(converse)
+@given_by(with_node)
+async def test_a_known_statement_with_literals_that_take_long_to_read(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        for count in (300, 400, 500):
+            numbers = ",".join(map(str, range(count)))
+            answer = await client.ask(query(f"SELECT cardinality('{{{numbers}}}'::int[])"))
+            assert answer == ["T", f"D {count}", "C SELECT 1", "Z I"]

@@ -62,37 +62,35 @@ def _noting(fail, times):
     return noted
 
 
-async def test_rules_of_alter_system_hold_at_every_node_and_for_grpc():
-    async with pair() as both:
-        admin = await both.connect_to_leader()
-        await admin.execute("CREATE ROLE staff; CREATE ROLE ann LOGIN PASSWORD 'a' IN ROLE staff; CREATE USER bob")
-        await admin.execute(
-            "ALTER SYSTEM SET security.rules = 'host all shardforge 127.0.0.1/32 trust;"
-            " host postgres +staff all scram-sha-256'"
-        )
-        assert await admin.fetchval("SELECT count(*) FROM pg_hba_file_rules") == 2
-        for port in (both.port, both.node.address[1]):
-            ann = await both.connect(port=port, user="ann", password="a", database="postgres")
-            assert [await one.fetchval("SELECT system_user") for one in (ann, admin)] == ["scram-sha-256:ann", None]
-            for user, database in (("ann", "shardforge"), ("bob", "postgres")):
-                with pytest.raises(asyncpg.InvalidAuthorizationSpecificationError, match=r"no pg_hba\.conf entry"):
-                    await both.connect(port=port, user=user, password="a", database=database)
-        async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="postgres") as client:
-            assert (await client.execute("SELECT 1")).rows == [(1,)]
-        async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="shardforge") as client:
-            with pytest.raises(NetworkError, match=r"no pg_hba\.conf entry"):
-                await client.execute("SELECT 1")
+async def test_rules_of_alter_system_hold_at_every_node_and_for_grpc(both):
+    admin = await both.connect_to_leader()
+    await admin.execute("CREATE ROLE staff; CREATE ROLE ann LOGIN PASSWORD 'a' IN ROLE staff; CREATE USER bob")
+    await admin.execute(
+        "ALTER SYSTEM SET security.rules = 'host all shardforge 127.0.0.1/32 trust;"
+        " host postgres +staff all scram-sha-256'"
+    )
+    assert await admin.fetchval("SELECT count(*) FROM pg_hba_file_rules") == 2
+    for port in (both.port, both.node.address[1]):
+        ann = await both.connect(port=port, user="ann", password="a", database="postgres")
+        assert [await one.fetchval("SELECT system_user") for one in (ann, admin)] == ["scram-sha-256:ann", None]
+        for user, database in (("ann", "shardforge"), ("bob", "postgres")):
+            with pytest.raises(asyncpg.InvalidAuthorizationSpecificationError, match=r"no pg_hba\.conf entry"):
+                await both.connect(port=port, user=user, password="a", database=database)
+    async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="postgres") as client:
+        assert (await client.execute("SELECT 1")).rows == [(1,)]
+    async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="shardforge") as client:
+        with pytest.raises(NetworkError, match=r"no pg_hba\.conf entry"):
+            await client.execute("SELECT 1")
 
 
 @pytest.mark.parametrize(
     "setting", ["security.authentication = 'scram-sha-256'", "security.rules = 'host x y all trust'"]
 )
-async def test_nobody_locks_themselves_out(setting):
-    async with pair() as both:
-        admin = await both.connect()
-        with pytest.raises(asyncpg.ObjectNotInPrerequisiteStateError, match="could not log in again"):
-            await admin.execute(f"ALTER SYSTEM SET {setting}")
-        assert await (await both.connect()).fetchval("SELECT count(*) FROM pg_file_settings") == 0
+async def test_nobody_locks_themselves_out(both, setting):
+    admin = await both.connect()
+    with pytest.raises(asyncpg.ObjectNotInPrerequisiteStateError, match="could not log in again"):
+        await admin.execute(f"ALTER SYSTEM SET {setting}")
+    assert await (await both.connect()).fetchval("SELECT count(*) FROM pg_file_settings") == 0
 
 
 async def test_superusers_get_in_when_an_application_has_used_all_connections(caplog):

@@ -15,37 +15,36 @@ from tests.pairs import pair
 FIGURES = "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE $1 ORDER BY 1"
 
 
-async def test_statements_are_counted_without_their_constants_over_all_nodes():
-    async with pair() as both:
-        here, there = await both.connect_to_leader(), await both.connect()
-        await here.execute("CREATE EXTENSION pg_stat_statements; CREATE TABLE t (a int PRIMARY KEY, b text)")
-        for number in range(10):
-            await (here, there)[number % 2].execute(f"INSERT INTO t VALUES ({number}, 'secret {number}')")
-        await here.execute("SELECT b FROM t WHERE a < 3 ORDER BY 1")
-        await there.fetch("select b  from T where a < $1 /* other words */ order by 1;", 4)
-        await there.fetchrow("SELECT b FROM t WHERE a < $1 ORDER BY 1", 9)
-        await there.execute("CREATE ROLE ann LOGIN PASSWORD 'secret'")
-        assert [tuple(row) for row in await here.fetch(FIGURES, "% t %")] == [
-            ("CREATE TABLE t (a int PRIMARY KEY, b text)", 1, 0),
-            ("INSERT INTO t VALUES ($1, $2)", 10, 10),
-            ("SELECT b FROM t WHERE a < $1 ORDER BY 1", 3, 8),
-        ]
-        assert not await there.fetch(FIGURES, "%secret%")
-        times = "SELECT bool_and(0 < min_exec_time AND min_exec_time <= mean_exec_time * 1.001) FROM pg_stat_statements"
-        assert await there.fetchval(times)
+async def test_statements_are_counted_without_their_constants_over_all_nodes(both):
+    here, there = await both.connect_to_leader(), await both.connect()
+    await here.execute("CREATE EXTENSION pg_stat_statements; CREATE TABLE t (a int PRIMARY KEY, b text)")
+    for number in range(10):
+        await (here, there)[number % 2].execute(f"INSERT INTO t VALUES ({number}, 'secret {number}')")
+    await here.execute("SELECT b FROM t WHERE a < 3 ORDER BY 1")
+    await there.fetch("select b  from T where a < $1 /* other words */ order by 1;", 4)
+    await there.fetchrow("SELECT b FROM t WHERE a < $1 ORDER BY 1", 9)
+    await there.execute("CREATE ROLE ann LOGIN PASSWORD 'secret'")
+    assert [tuple(row) for row in await here.fetch(FIGURES, "% t %")] == [
+        ("CREATE TABLE t (a int PRIMARY KEY, b text)", 1, 0),
+        ("INSERT INTO t VALUES ($1, $2)", 10, 10),
+        ("SELECT b FROM t WHERE a < $1 ORDER BY 1", 3, 8),
+    ]
+    assert not await there.fetch(FIGURES, "%secret%")
+    times = "SELECT bool_and(0 < min_exec_time AND min_exec_time <= mean_exec_time * 1.001) FROM pg_stat_statements"
+    assert await there.fetchval(times)
 
-        ann = await both.connect(user="ann")
-        others = "SELECT DISTINCT query, queryid FROM pg_stat_statements WHERE userid = 10"
-        assert [tuple(row) for row in await ann.fetch(others)] == [("<insufficient privilege>", None)]
-        with pytest.raises(asyncpg.InsufficientPrivilegeError):
-            await ann.execute("SELECT pg_stat_statements_reset()")
+    ann = await both.connect(user="ann")
+    others = "SELECT DISTINCT query, queryid FROM pg_stat_statements WHERE userid = 10"
+    assert [tuple(row) for row in await ann.fetch(others)] == [("<insufficient privilege>", None)]
+    with pytest.raises(asyncpg.InsufficientPrivilegeError):
+        await ann.execute("SELECT pg_stat_statements_reset()")
 
-        await here.execute("SELECT pg_stat_statements_reset(0, 0, queryid) FROM pg_stat_statements WHERE calls = 10")
-        await there.execute("INSERT INTO t VALUES (10, 'secret')")
-        assert [row["calls"] for row in await here.fetch(FIGURES, "% t %")] == [1, 1, 3]
-        await here.execute("SELECT pg_stat_statements_reset()")
-        assert not await there.fetch(FIGURES, "% t %")
-        assert await there.fetchval("SELECT stats_reset > pg_postmaster_start_time() FROM pg_stat_statements_info")
+    await here.execute("SELECT pg_stat_statements_reset(0, 0, queryid) FROM pg_stat_statements WHERE calls = 10")
+    await there.execute("INSERT INTO t VALUES (10, 'secret')")
+    assert [row["calls"] for row in await here.fetch(FIGURES, "% t %")] == [1, 1, 3]
+    await here.execute("SELECT pg_stat_statements_reset()")
+    assert not await there.fetch(FIGURES, "% t %")
+    assert await there.fetchval("SELECT stats_reset > pg_postmaster_start_time() FROM pg_stat_statements_info")
 
 
 @pytest.mark.interpreted
@@ -87,37 +86,35 @@ async def test_log_statement_reaches_sessions_that_are_open_at_other_nodes(level
                 await ann.execute(evasion)
 
 
-async def test_a_default_of_alter_system_yields_to_the_role_the_client_and_set():
-    async with pair() as both:
-        admin = await both.connect_to_leader()
-        await admin.execute("CREATE ROLE ann LOGIN; ALTER ROLE ann SET lock_timeout = '1s'")
-        given = await both.connect(server_settings={"lock_timeout": "2s"})
-        sessions = [await both.connect(user="ann"), given, await both.connect(), await both.connect()]
-        await sessions[2].execute("SET lock_timeout = '3s'")
-        await admin.execute("ALTER SYSTEM SET lock_timeout = '4s'")
-        assert [await one.fetchval("SHOW lock_timeout") for one in sessions] == ["1s", "2s", "3s", "4s"]
-        await sessions[2].execute("RESET lock_timeout")
-        assert await sessions[2].fetchval("SHOW lock_timeout") == "4s"
-        await admin.execute("ALTER SYSTEM RESET lock_timeout")
-        assert [await one.fetchval("SHOW lock_timeout") for one in sessions] == ["1s", "2s", "0", "0"]
-        assert await admin.fetchval("SELECT pg_reload_conf()") is True
+async def test_a_default_of_alter_system_yields_to_the_role_the_client_and_set(both):
+    admin = await both.connect_to_leader()
+    await admin.execute("CREATE ROLE ann LOGIN; ALTER ROLE ann SET lock_timeout = '1s'")
+    given = await both.connect(server_settings={"lock_timeout": "2s"})
+    sessions = [await both.connect(user="ann"), given, await both.connect(), await both.connect()]
+    await sessions[2].execute("SET lock_timeout = '3s'")
+    await admin.execute("ALTER SYSTEM SET lock_timeout = '4s'")
+    assert [await one.fetchval("SHOW lock_timeout") for one in sessions] == ["1s", "2s", "3s", "4s"]
+    await sessions[2].execute("RESET lock_timeout")
+    assert await sessions[2].fetchval("SHOW lock_timeout") == "4s"
+    await admin.execute("ALTER SYSTEM RESET lock_timeout")
+    assert [await one.fetchval("SHOW lock_timeout") for one in sessions] == ["1s", "2s", "0", "0"]
+    assert await admin.fetchval("SELECT pg_reload_conf()") is True
 
 
-async def test_alter_system_refuses_what_it_cannot_change():
-    async with pair() as both:
-        admin = await both.connect()
-        for statement, sqlstate in {
-            "ALTER SYSTEM SET nothing = 1": "42704",
-            "ALTER SYSTEM SET sql.nothing = 1": "42704",
-            "ALTER SYSTEM SET replication.factor = 2": "22023",
-            "ALTER SYSTEM SET statement_timeout = 'soon'": "22023",
-            "ALTER SYSTEM SET security.rules = 'host all'": "22023",
-            "ALTER SYSTEM SET sql.python_functions = on": "55P02",
-            "ALTER SYSTEM SET server_version = 1": "55P02",
-            "ALTER SYSTEM SET role = x": "55P02",
-            "SET replication.factor = 5": "55P02",
-            "BEGIN; ALTER SYSTEM RESET ALL": "25001",
-        }.items():
-            with pytest.raises(asyncpg.PostgresError) as caught:
-                await admin.execute(statement)
-            assert caught.value.sqlstate == sqlstate, statement
+async def test_alter_system_refuses_what_it_cannot_change(both):
+    admin = await both.connect()
+    for statement, sqlstate in {
+        "ALTER SYSTEM SET nothing = 1": "42704",
+        "ALTER SYSTEM SET sql.nothing = 1": "42704",
+        "ALTER SYSTEM SET replication.factor = 2": "22023",
+        "ALTER SYSTEM SET statement_timeout = 'soon'": "22023",
+        "ALTER SYSTEM SET security.rules = 'host all'": "22023",
+        "ALTER SYSTEM SET sql.python_functions = on": "55P02",
+        "ALTER SYSTEM SET server_version = 1": "55P02",
+        "ALTER SYSTEM SET role = x": "55P02",
+        "SET replication.factor = 5": "55P02",
+        "BEGIN; ALTER SYSTEM RESET ALL": "25001",
+    }.items():
+        with pytest.raises(asyncpg.PostgresError) as caught:
+            await admin.execute(statement)
+        assert caught.value.sqlstate == sqlstate, statement

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
 from shardforge.node import Node
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import run as run_sql
 from tests.inprocess import running_node, session_of
-from tests.peers import run
 from tests.wire import FLUSH, SYNC, TERMINATE, TRUSTING, Wire, bind, execute, message, parse, query
 
 SYNC_LOST = "FATAL 08P01 terminating connection because protocol synchronization was lost"
@@ -34,15 +33,13 @@ async def begin(client: Wire, way: str, *, block: bool) -> None:
     client.send(ROW)
 
 
-def with_table(test: Callable[[Node], Awaitable[None]]) -> None:
-    async def whole() -> None:
-        async with running_node(TRUSTING) as node:
-            session = session_of(node)
-            await run_sql(session, "CREATE TABLE t (a int)")
-            await session.close()
-            await test(node)
-
-    run("uvloop", whole)
+@async_fixture
+async def node() -> AsyncIterator[Node]:
+    async with running_node(TRUSTING) as node:
+        session = session_of(node)
+        await run_sql(session, "CREATE TABLE t (a int)")
+        await session.close()
+        yield node
 
 
 async def rows(node: Node) -> int:
@@ -55,9 +52,8 @@ async def rows(node: Node) -> int:
 @pytest.mark.parametrize("block", [False, True])
 @pytest.mark.parametrize("way", ["simple", "extended"])
 @pytest.mark.parametrize("sent", [TERMINATE, TERMINATE + SYNC, query("SELECT 1")])
-@given_by(with_table)
 async def test_what_does_not_belong_to_a_copy_ends_the_connection(
-    node: Node, *, sent: bytes, way: str, block: bool
+    node: Node, sent: bytes, way: str, block: bool
 ) -> None:
     client = await Wire.connect(node)
     await begin(client, way, block=block)
@@ -71,8 +67,7 @@ async def test_what_does_not_belong_to_a_copy_ends_the_connection(
 
 @pytest.mark.parametrize("block", [False, True])
 @pytest.mark.parametrize("way", ["simple", "extended"])
-@given_by(with_table)
-async def test_a_shutdown_is_told_once(node: Node, *, way: str, block: bool) -> None:
+async def test_a_shutdown_is_told_once(node: Node, way: str, block: bool) -> None:
     client = await Wire.connect(node)
     await begin(client, way, block=block)
     draining = asyncio.create_task(node.server.drain(0.2))
@@ -81,8 +76,7 @@ async def test_a_shutdown_is_told_once(node: Node, *, way: str, block: bool) -> 
 
 
 @pytest.mark.parametrize("way", ["simple", "extended"])
-@given_by(with_table)
-async def test_a_copy_that_waits_for_rows_is_not_idle(node: Node, *, way: str) -> None:
+async def test_a_copy_that_waits_for_rows_is_not_idle(node: Node, way: str) -> None:
     client = await Wire.connect(node)
     for setting in ("idle_session_timeout", "idle_in_transaction_session_timeout"):
         await client.ask(query(f"SET {setting} = 60000"))

@@ -12,9 +12,12 @@ from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import conversation
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
+from tests.inprocess import running_node
 from tests.peers import until
-from tests.wire import FLUSH, SYNC, Wire, bind, describe, execute, parse, query, with_node
+from tests.wire import FLUSH, SYNC, TRUSTING, Wire, bind, describe, execute, parse, query
+
+node = async_fixture(lambda: running_node(TRUSTING))
 
 
 def whole(sql: str) -> bytes:
@@ -24,7 +27,6 @@ def whole(sql: str) -> bytes:
 SLOW = whole("SELECT pg_sleep(60)") + SYNC
 
 
-@given_by(with_node)
 async def test_an_answer_does_not_wait_for_the_next_statement(node: Node) -> None:
     async with asyncio.timeout(20), await Wire.connect(node) as client:
         client.send(whole("SELECT 1"), SYNC, SLOW)
@@ -32,7 +34,6 @@ async def test_an_answer_does_not_wait_for_the_next_statement(node: Node) -> Non
         client.send(query("SELECT 2"))
 
 
-@given_by(with_node)
 async def test_nothing_is_sent_before_it_is_asked_for(node: Node) -> None:
     async with await Wire.connect(node) as client, await Wire.connect(node) as other:
         assert node.instance is not None
@@ -48,7 +49,6 @@ async def test_nothing_is_sent_before_it_is_asked_for(node: Node) -> None:
         assert await client.take(1) == ["Z I"]
 
 
-@given_by(with_node)
 async def test_nothing_comes_after_the_last_word(node: Node) -> None:
     async with await Wire.connect(node) as client:
         client.send(SLOW)
@@ -62,8 +62,7 @@ async def test_nothing_comes_after_the_last_word(node: Node) -> None:
 
 
 @pytest.mark.parametrize("sql", ["COMMIT", "DROP TABLE IF EXISTS nosuch"])
-@given_by(with_node)
-async def test_notices_come_before_their_statement_is_complete(node: Node, *, sql: str) -> None:
+async def test_notices_come_before_their_statement_is_complete(node: Node, sql: str) -> None:
     async with await Wire.connect(node) as client:
         simple = await client.ask(query(f"{sql}; SELECT 1"))
         assert [answer[:1] for answer in simple] == ["N" if sql[0] == "D" else "W", "C", "T", "D", "C", "Z"]
@@ -75,9 +74,8 @@ async def test_notices_come_before_their_statement_is_complete(node: Node, *, sq
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("sent", [query("SELECT 2"), whole("SELECT 2") + SYNC])
-@given_by(with_node)
 async def test_a_mistake_of_ours_is_an_error_of_one_statement(
-    node: Node, *, monkeypatch: pytest.MonkeyPatch, sent: bytes
+    node: Node, monkeypatch: pytest.MonkeyPatch, sent: bytes
 ) -> None:
     async with await Wire.connect(node) as client:
 
@@ -94,9 +92,8 @@ async def test_a_mistake_of_ours_is_an_error_of_one_statement(
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("synced", [True, False])
-@given_by(with_node)
 async def test_a_long_pipeline_gives_others_their_turns(
-    node: Node, *, monkeypatch: pytest.MonkeyPatch, synced: bool
+    node: Node, monkeypatch: pytest.MonkeyPatch, synced: bool
 ) -> None:
     """By a clock on which each look at it takes a millisecond."""
 
@@ -123,9 +120,8 @@ async def test_a_long_pipeline_gives_others_their_turns(
 
 
 @pytest.mark.interpreted
-@given_by(with_node)
 async def test_a_cancellation_between_the_statements_of_a_pipeline_ends_it(
-    node: Node, *, monkeypatch: pytest.MonkeyPatch
+    node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(conversation, "SLICE_NS", 1)
     async with await Wire.connect(node) as client:
@@ -141,7 +137,6 @@ async def test_a_cancellation_between_the_statements_of_a_pipeline_ends_it(
         assert "D 0" in await client.ask(query("SELECT count(*) FROM t"))
 
 
-@given_by(with_node)
 async def test_a_large_message_keeps_its_place(node: Node) -> None:
     """A thread puts it together; what comes meanwhile waits behind it."""
     async with await Wire.connect(node) as client:
@@ -153,7 +148,6 @@ async def test_a_large_message_keeps_its_place(node: Node) -> None:
         assert await client.take(8) == ["T", "D 2", "C SELECT 1", "Z I", "T", "D 3", "C SELECT 1", "Z I"]
 
 
-@given_by(with_node)
 async def test_a_routine_is_heard_before_it_ends(node: Node) -> None:
     body = "BEGIN RAISE NOTICE 'begun'; PERFORM pg_advisory_lock(1); RAISE NOTICE 'done'; END"
     async with asyncio.timeout(20), await Wire.connect(node) as client, await Wire.connect(node) as other:
@@ -164,8 +158,7 @@ async def test_a_routine_is_heard_before_it_ends(node: Node) -> None:
         assert await client.until(b"Z") == ["NOTICE 00000 done", "C DO", "Z I"]
 
 
-@given_by(with_node)
-async def test_a_notice_is_sent_before_its_statement_waits(node: Node, *, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_notice_is_sent_before_its_statement_waits(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Delivery, "wake", lambda _: None)  # another session may ask before the loop's next pass
     body = "BEGIN RAISE NOTICE 'begun'; PERFORM pg_advisory_lock(1); END"
     async with asyncio.timeout(20), await Wire.connect(node) as client, await Wire.connect(node) as other:

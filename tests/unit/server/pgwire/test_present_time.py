@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from shardforge.node import Node
+from tests.asynchronous import given_by
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
 
 FORMS = {
@@ -18,28 +19,24 @@ def rows(answers: list[str]) -> list[str]:
     return [answer[2:] for answer in answers if answer.startswith("D ")]
 
 
-def test_a_parameter_has_the_time_of_its_transaction_from_the_first_statement_on() -> None:
-    async def test(node: Node) -> None:
-        for condition, word in FORMS.items():
-            async with await Wire.connect(node) as client:
-                again = bind("", "s", [word]) + execute() + SYNC
-                assert rows(await client.ask(parse(f"SELECT {condition}", "s") + again)) == ["t"]
-                assert rows(await client.ask(again)) == ["t"]
-                await client.ask(query("BEGIN"))
-                assert rows(await client.ask(again)) == ["t"]
-
-    with_node(test)
-
-
-def test_statements_share_a_time_up_to_the_end_of_their_transaction() -> None:
-    async def test(node: Node) -> None:
+@given_by(with_node)
+async def test_a_parameter_has_the_time_of_its_transaction_from_the_first_statement_on(node: Node) -> None:
+    for condition, word in FORMS.items():
         async with await Wire.connect(node) as client:
-            await client.ask(parse("SELECT now()", "n") + parse("SELECT $1::timestamptz", "w") + SYNC)
-            both = bind("", "n") + execute() + bind("", "w", [b"now"]) + execute()
-            begin, commit = (parse(word) + bind() + execute() for word in ("BEGIN", "COMMIT"))
-            times = rows(await client.ask(both + begin + both + commit + both + SYNC))
-            times += rows(await client.ask(both + SYNC))
-            times += rows(await client.ask(query("SELECT now()")))
-            assert [times.index(time) for time in times] == [0, 0, 0, 0, 4, 4, 6, 6, 8]
+            again = bind("", "s", [word]) + execute() + SYNC
+            assert rows(await client.ask(parse(f"SELECT {condition}", "s") + again)) == ["t"]
+            assert rows(await client.ask(again)) == ["t"]
+            await client.ask(query("BEGIN"))
+            assert rows(await client.ask(again)) == ["t"]
 
-    with_node(test)
+
+@given_by(with_node)
+async def test_statements_share_a_time_up_to_the_end_of_their_transaction(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        await client.ask(parse("SELECT now()", "n") + parse("SELECT $1::timestamptz", "w") + SYNC)
+        both = bind("", "n") + execute() + bind("", "w", [b"now"]) + execute()
+        begin, commit = (parse(word) + bind() + execute() for word in ("BEGIN", "COMMIT"))
+        times = rows(await client.ask(both + begin + both + commit + both + SYNC))
+        times += rows(await client.ask(both + SYNC))
+        times += rows(await client.ask(query("SELECT now()")))
+        assert [times.index(time) for time in times] == [0, 0, 0, 0, 4, 4, 6, 6, 8]

@@ -3,44 +3,41 @@
 from __future__ import annotations
 
 from shardforge.node import Node
+from tests.asynchronous import async_fixture
 from tests.inprocess import run, running_node, session_of
-from tests.wire import SYNC, Wire, bind, describe, execute, parse, query, with_node
+from tests.wire import SYNC, TRUSTING, Wire, bind, describe, execute, parse, query
 
 READ = bind("", "s") + describe("P") + execute() + SYNC
 
+node = async_fixture(lambda: running_node(TRUSTING))
 
-def test_a_prepared_statement_is_planned_once_after_ddl() -> None:
-    async def test(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            await client.ask(query("CREATE TABLE t (id int PRIMARY KEY, a int)"))
-            await client.ask(query("INSERT INTO t VALUES (1, 5)"))
-            await client.ask(parse("SELECT a FROM t WHERE id = 1", "s") + SYNC)
+
+async def test_a_prepared_statement_is_planned_once_after_ddl(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        await client.ask(query("CREATE TABLE t (id int PRIMARY KEY, a int)"))
+        await client.ask(query("INSERT INTO t VALUES (1, 5)"))
+        await client.ask(parse("SELECT a FROM t WHERE id = 1", "s") + SYNC)
+        assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
+        await client.ask(query("ALTER TABLE t ADD b int"))
+        assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
+        planned = node.telemetry.plan_cache_misses_total
+        for _ in range(3):
             assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
-            await client.ask(query("ALTER TABLE t ADD b int"))
-            assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
-            planned = node.telemetry.plan_cache_misses_total
-            for _ in range(3):
-                assert await client.ask(READ) == ["2", "T", "D 5", "C SELECT 1", "Z I"]
-            assert node.telemetry.plan_cache_misses_total == planned
-
-    with_node(test)
+        assert node.telemetry.plan_cache_misses_total == planned
 
 
-def test_what_fetch_and_execute_return_is_what_they_name_now() -> None:
-    async def test(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            await client.ask(query("PREPARE p AS SELECT 7"))
-            await client.ask(query("BEGIN"))
-            await client.ask(query("DECLARE c CURSOR FOR SELECT 1, 2"))
-            await client.ask(parse("FETCH ALL FROM c", "s") + parse("EXECUTE p", "e") + SYNC)
-            assert await client.ask(READ) == ["2", "T", "D 1,2", "C FETCH 1", "Z T"]
-            await client.ask(query("CLOSE c; DECLARE c CURSOR FOR SELECT 3"))
-            assert await client.ask(READ) == ["2", "T", "D 3", "C FETCH 1", "Z T"]
-            await client.ask(query("DEALLOCATE p; PREPARE p AS SELECT 8, 9"))
-            asked = bind("", "e") + describe("P") + execute() + SYNC
-            assert await client.ask(asked) == ["2", "T", "D 8,9", "C SELECT 1", "Z T"]
-
-    with_node(test)
+async def test_what_fetch_and_execute_return_is_what_they_name_now(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        await client.ask(query("PREPARE p AS SELECT 7"))
+        await client.ask(query("BEGIN"))
+        await client.ask(query("DECLARE c CURSOR FOR SELECT 1, 2"))
+        await client.ask(parse("FETCH ALL FROM c", "s") + parse("EXECUTE p", "e") + SYNC)
+        assert await client.ask(READ) == ["2", "T", "D 1,2", "C FETCH 1", "Z T"]
+        await client.ask(query("CLOSE c; DECLARE c CURSOR FOR SELECT 3"))
+        assert await client.ask(READ) == ["2", "T", "D 3", "C FETCH 1", "Z T"]
+        await client.ask(query("DEALLOCATE p; PREPARE p AS SELECT 8, 9"))
+        asked = bind("", "e") + describe("P") + execute() + SYNC
+        assert await client.ask(asked) == ["2", "T", "D 8,9", "C SELECT 1", "Z T"]
 
 
 async def test_execute_plans_once_after_ddl() -> None:
@@ -56,34 +53,28 @@ async def test_execute_plans_once_after_ddl() -> None:
         assert planned == [1, 0, 0]
 
 
-def test_what_a_template_depends_on_is_seen() -> None:
-    async def test(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            await client.ask(query("CREATE TABLE t (id int PRIMARY KEY, d date)"))
-            await client.ask(query("INSERT INTO t VALUES (1, '2024-02-29')"))
-            await client.ask(parse("SELECT * FROM t WHERE id = 1", "s") + SYNC)
-            assert await client.ask(READ) == ["2", "T", "D 1,2024-02-29", "C SELECT 1", "Z I"]
-            await client.ask(query("SET datestyle = 'German'"))
-            assert await client.ask(READ) == ["2", "T", "D 1,29.02.2024", "C SELECT 1", "Z I"]
-            await client.ask(query("DEALLOCATE s"))
-            assert await client.ask(READ) == ['ERROR 26000 prepared statement "s" does not exist', "Z I"]
-            await client.ask(parse("SELECT 7", "s") + SYNC)
-            assert await client.ask(READ) == ["2", "T", "D 7", "C SELECT 1", "Z I"]
-            await client.ask(parse("SELECT * FROM t", "all") + SYNC)
-            await client.ask(query("ALTER TABLE t ADD COLUMN n int"))
-            changed = ["ERROR 0A000 cached plan must not change result type", "Z I"]
-            assert await client.ask(bind("", "all") + execute() + SYNC) == changed
-
-    with_node(test)
+async def test_what_a_template_depends_on_is_seen(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        await client.ask(query("CREATE TABLE t (id int PRIMARY KEY, d date)"))
+        await client.ask(query("INSERT INTO t VALUES (1, '2024-02-29')"))
+        await client.ask(parse("SELECT * FROM t WHERE id = 1", "s") + SYNC)
+        assert await client.ask(READ) == ["2", "T", "D 1,2024-02-29", "C SELECT 1", "Z I"]
+        await client.ask(query("SET datestyle = 'German'"))
+        assert await client.ask(READ) == ["2", "T", "D 1,29.02.2024", "C SELECT 1", "Z I"]
+        await client.ask(query("DEALLOCATE s"))
+        assert await client.ask(READ) == ['ERROR 26000 prepared statement "s" does not exist', "Z I"]
+        await client.ask(parse("SELECT 7", "s") + SYNC)
+        assert await client.ask(READ) == ["2", "T", "D 7", "C SELECT 1", "Z I"]
+        await client.ask(parse("SELECT * FROM t", "all") + SYNC)
+        await client.ask(query("ALTER TABLE t ADD COLUMN n int"))
+        changed = ["ERROR 0A000 cached plan must not change result type", "Z I"]
+        assert await client.ask(bind("", "all") + execute() + SYNC) == changed
 
 
-def test_names_of_new_objects_are_shown() -> None:
-    async def test(node: Node) -> None:
-        async with await Wire.connect(node) as client:
-            for name in ("one", "two"):
-                await client.ask(query(f"CREATE TABLE {name} ()"))
-                await client.ask(query(f"CREATE TYPE {name}_type AS (a int)"))
-                shown = await client.ask(query(f"SELECT '{name}'::regclass, '{name}_type'::regtype"))
-                assert f"D {name},{name}_type" in shown
-
-    with_node(test)
+async def test_names_of_new_objects_are_shown(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        for name in ("one", "two"):
+            await client.ask(query(f"CREATE TABLE {name} ()"))
+            await client.ask(query(f"CREATE TYPE {name}_type AS (a int)"))
+            shown = await client.ask(query(f"SELECT '{name}'::regclass, '{name}_type'::regtype"))
+            assert f"D {name},{name}_type" in shown
