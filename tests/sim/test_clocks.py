@@ -30,6 +30,7 @@ from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 from tests.sim.seeds import assert_noticed
@@ -193,46 +194,40 @@ def test_a_node_that_starts_with_a_wrong_clock_does_not_stay_the_controller() ->
     run_scene(a_wrong_clock_wins_an_election, shards=1)
 
 
-def test_the_only_voter_goes_by_the_other_node_s_time() -> None:
-    async def scene(cluster: Cluster) -> None:
-        rows = await Rows.make(cluster)
-        await until(lambda: cluster[1].host.meta.group.members.learners)
-        await asyncio.sleep(2.5 * timekeeper.ROUND_SECONDS)
-        jump(cluster, DAYS, 1)
-        await rows.add()
-        await cluster.restart(1)
-        await rows.add()
-        await until(lambda: named(cluster) == [1])
-        await rows.check()
-
-    run_scene(scene, nodes=2, observers=1, shards=1)
+@given_by(run_scene, nodes=2, observers=1, shards=1)
+async def test_the_only_voter_goes_by_the_other_node_s_time(cluster: Cluster) -> None:
+    rows = await Rows.make(cluster)
+    await until(lambda: cluster[1].host.meta.group.members.learners)
+    await asyncio.sleep(2.5 * timekeeper.ROUND_SECONDS)
+    jump(cluster, DAYS, 1)
+    await rows.add()
+    await cluster.restart(1)
+    await rows.add()
+    await until(lambda: named(cluster) == [1])
+    await rows.check()
 
 
-def test_a_controller_that_is_always_elected_again_stays_and_goes_by_the_others_time() -> None:
-    async def scene(cluster: Cluster) -> None:
-        rows = await Rows.make(cluster)
-        jump(cluster, -DAYS, 1)
-        for _ in range(timekeeper.HAND_OVERS_MAX):
-            await until(lambda: cluster.controller not in (0, 1))
-            await cluster.lead(0, 1)
-        await rows.add()
-        assert cluster.controller == 1
-        await rows.check()
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_a_controller_that_is_always_elected_again_stays_and_goes_by_the_others_time(cluster: Cluster) -> None:
+    rows = await Rows.make(cluster)
+    jump(cluster, -DAYS, 1)
+    for _ in range(timekeeper.HAND_OVERS_MAX):
+        await until(lambda: cluster.controller not in (0, 1))
+        await cluster.lead(0, 1)
+    await rows.add()
+    assert cluster.controller == 1
+    await rows.check()
 
 
-def test_a_controller_that_can_read_no_other_clock_goes_by_the_time_that_it_last_knew() -> None:
-    async def scene(cluster: Cluster) -> None:
-        rows = await Rows.make(cluster)
-        await asyncio.sleep(2.5 * timekeeper.ROUND_SECONDS)
-        cluster.hold(timekeeper.READ_CLOCK, count=None)
-        jump(cluster, DAYS, 2)
-        await cluster.lead(0, 2)
-        await rows.add()
-        await rows.check()
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_a_controller_that_can_read_no_other_clock_goes_by_the_time_that_it_last_knew(cluster: Cluster) -> None:
+    rows = await Rows.make(cluster)
+    await asyncio.sleep(2.5 * timekeeper.ROUND_SECONDS)
+    cluster.hold(timekeeper.READ_CLOCK, count=None)
+    jump(cluster, DAYS, 2)
+    await cluster.lead(0, 2)
+    await rows.add()
+    await rows.check()
 
 
 def test_a_stall_is_no_wrong_clock(caplog: pytest.LogCaptureFixture) -> None:

@@ -10,6 +10,7 @@ import pytest
 from shardforge.shard.locks.locks import PASSES_MAX
 from shardforge.shard.locks.waits import REACH_WAITS
 from shardforge.txn.deadlock import TRACE, DeadlockSearch
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 
@@ -59,31 +60,27 @@ def test_the_youngest_is_the_victim_whatever_the_locks_and_whoever_closes_the_cy
     run_scene(scene)
 
 
-def test_a_cycle_of_three_processes_has_one_victim_though_messages_are_lost() -> None:
-    async def scene(cluster: Cluster) -> None:
-        locks = [kind[0] for kind in await locks_of(cluster, (2, 3))]
-        clients = [await cluster.session(node) for node in (1, 2, 3)]
-        for client, lock in zip(clients, locks, strict=True):
-            await client.run("BEGIN", lock)
-        lost = cluster.hold(TRACE, count=None)
-        waits = [await waiting(client, locks[place - 1], "COMMIT") for place, client in enumerate(clients)]
-        await asyncio.sleep(1)
-        lost.drop()
-        assert sorted(await asyncio.gather(*waits)) == ["40P01", "ok", "ok"]
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_cycle_of_three_processes_has_one_victim_though_messages_are_lost(cluster: Cluster) -> None:
+    locks = [kind[0] for kind in await locks_of(cluster, (2, 3))]
+    clients = [await cluster.session(node) for node in (1, 2, 3)]
+    for client, lock in zip(clients, locks, strict=True):
+        await client.run("BEGIN", lock)
+    lost = cluster.hold(TRACE, count=None)
+    waits = [await waiting(client, locks[place - 1], "COMMIT") for place, client in enumerate(clients)]
+    await asyncio.sleep(1)
+    lost.drop()
+    assert sorted(await asyncio.gather(*waits)) == ["40P01", "ok", "ok"]
 
 
-def test_a_reader_overtakes_a_waiting_table_lock_to_end_a_deadlock() -> None:
-    async def scene(cluster: Cluster) -> None:
-        (row, _), *_ = await locks_of(cluster, (1, 1))
-        writer, reader, ddl = [await cluster.session(node) for node in (2, 3, 1)]
-        await writer.run("BEGIN", "TABLE a")
-        await reader.run("BEGIN", row)
-        waits = [await waiting(ddl, "BEGIN", "LOCK TABLE a", "COMMIT"), await waiting(writer, row, "COMMIT")]
-        assert await asyncio.gather(reader.start("TABLE a", "COMMIT"), *waits) == ["ok"] * 3
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_reader_overtakes_a_waiting_table_lock_to_end_a_deadlock(cluster: Cluster) -> None:
+    (row, _), *_ = await locks_of(cluster, (1, 1))
+    writer, reader, ddl = [await cluster.session(node) for node in (2, 3, 1)]
+    await writer.run("BEGIN", "TABLE a")
+    await reader.run("BEGIN", row)
+    waits = [await waiting(ddl, "BEGIN", "LOCK TABLE a", "COMMIT"), await waiting(writer, row, "COMMIT")]
+    assert await asyncio.gather(reader.start("TABLE a", "COMMIT"), *waits) == ["ok"] * 3
 
 
 def test_waits_that_did_not_exist_at_one_time_are_no_deadlock() -> None:
@@ -113,34 +110,30 @@ def test_a_search_without_the_second_look_is_noticed() -> None:
         test_waits_that_did_not_exist_at_one_time_are_no_deadlock()
 
 
-def test_many_waiters_for_a_row_cost_the_messages_of_one() -> None:
-    async def scene(cluster: Cluster) -> None:
-        (row, _), *_ = await locks_of(cluster, (1, 1))
-        await (holder := await cluster.session(2)).run("BEGIN", row)
-        clients, asked = [await cluster.session(3) for _ in range(60)], []
-        cluster.hold(TRACE, when=asked.append)
-        waits = [client.start(row) for client in clients]
-        await until(lambda: len(cluster[1].store.coordinator.waits) == len(clients))
-        await asyncio.sleep(2)
-        assert 0 < len(asked) <= 6
-        await holder.run("COMMIT")
-        assert set(await asyncio.gather(*waits)) == {"ok"}
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_many_waiters_for_a_row_cost_the_messages_of_one(cluster: Cluster) -> None:
+    (row, _), *_ = await locks_of(cluster, (1, 1))
+    await (holder := await cluster.session(2)).run("BEGIN", row)
+    clients, asked = [await cluster.session(3) for _ in range(60)], []
+    cluster.hold(TRACE, when=asked.append)
+    waits = [client.start(row) for client in clients]
+    await until(lambda: len(cluster[1].store.coordinator.waits) == len(clients))
+    await asyncio.sleep(2)
+    assert 0 < len(asked) <= 6
+    await holder.run("COMMIT")
+    assert set(await asyncio.gather(*waits)) == {"ok"}
 
 
 @pytest.mark.parametrize("nodes", [(1, 1, 1), (2, 3, 1)])
-def test_a_shared_advisory_lock_overtakes_to_end_a_deadlock(nodes: tuple[int, ...]) -> None:
-    async def scene(cluster: Cluster) -> None:
-        (row, _), _, (exclusive, _) = await locks_of(cluster, (nodes[0], 1))
-        shared = "SELECT pg_advisory_xact_lock_shared(1)"
-        first, second, third = [await cluster.session(node) for node in nodes]
-        await first.run("BEGIN", shared)
-        await second.run("BEGIN", row)
-        waits = [await waiting(third, exclusive), await waiting(second, shared, "COMMIT")]
-        assert await asyncio.gather(first.start(row, "COMMIT"), *waits) == ["ok"] * 3
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_shared_advisory_lock_overtakes_to_end_a_deadlock(cluster: Cluster, *, nodes: tuple[int, ...]) -> None:
+    (row, _), _, (exclusive, _) = await locks_of(cluster, (nodes[0], 1))
+    shared = "SELECT pg_advisory_xact_lock_shared(1)"
+    first, second, third = [await cluster.session(node) for node in nodes]
+    await first.run("BEGIN", shared)
+    await second.run("BEGIN", row)
+    waits = [await waiting(third, exclusive), await waiting(second, shared, "COMMIT")]
+    assert await asyncio.gather(first.start(row, "COMMIT"), *waits) == ["ok"] * 3
 
 
 @pytest.mark.parametrize("places", [(1, 1), (2, 3)])
@@ -159,16 +152,14 @@ def test_an_update_overtakes_a_waiting_delete_when_its_holder_has_left(places: t
     run_scene(scene)
 
 
-def test_a_single_node_finds_a_cycle_beyond_its_short_search() -> None:
-    async def scene(cluster: Cluster) -> None:
-        clients = [await cluster.session(1) for _ in range(REACH_WAITS + 2)]
-        locks = [f"SELECT pg_advisory_xact_lock({number})" for number in range(len(clients))]
-        for client, lock in zip(clients, locks, strict=True):
-            await client.run("BEGIN", lock)
-        outcomes = await asyncio.gather(*(one.start(locks[index - 1], "COMMIT") for index, one in enumerate(clients)))
-        assert sorted(outcomes) == ["40P01"] + ["ok"] * (len(clients) - 1)
-
-    run_scene(scene, nodes=1)
+@given_by(run_scene, nodes=1)
+async def test_a_single_node_finds_a_cycle_beyond_its_short_search(cluster: Cluster) -> None:
+    clients = [await cluster.session(1) for _ in range(REACH_WAITS + 2)]
+    locks = [f"SELECT pg_advisory_xact_lock({number})" for number in range(len(clients))]
+    for client, lock in zip(clients, locks, strict=True):
+        await client.run("BEGIN", lock)
+    outcomes = await asyncio.gather(*(one.start(locks[index - 1], "COMMIT") for index, one in enumerate(clients)))
+    assert sorted(outcomes) == ["40P01"] + ["ok"] * (len(clients) - 1)
 
 
 @pytest.mark.parametrize("wanted", ["INSERT INTO a VALUES (1)", "LOCK TABLE a IN EXCLUSIVE MODE"])
@@ -188,18 +179,16 @@ def test_a_reader_of_a_table_does_not_pass_a_waiter_that_does_not_wait_for_it(wa
     run_scene(scene)
 
 
-def test_a_lone_change_waits_behind_a_waiter_that_many_have_passed() -> None:
-    async def scene(cluster: Cluster) -> None:
-        (row, _), *_ = await locks_of(cluster, (1, 1))
-        early, late, locker, updater = [await cluster.session(node) for node in (1, 1, 2, 3)]
-        await early.run("BEGIN", "SELECT FROM t FOR KEY SHARE")
-        waits = [await waiting(locker, f"SELECT FROM t {row[row.index('WHERE') :]} FOR UPDATE")]
-        await late.run("BEGIN", "SELECT FROM t FOR KEY SHARE")
-        await early.run("COMMIT")
-        await updater.run(*[row] * PASSES_MAX)
-        waits.append(await waiting(updater, row))
-        assert cluster[3].store.coordinator.lone
-        await late.run("COMMIT")
-        assert await asyncio.gather(*waits) == ["ok"] * 2
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_lone_change_waits_behind_a_waiter_that_many_have_passed(cluster: Cluster) -> None:
+    (row, _), *_ = await locks_of(cluster, (1, 1))
+    early, late, locker, updater = [await cluster.session(node) for node in (1, 1, 2, 3)]
+    await early.run("BEGIN", "SELECT FROM t FOR KEY SHARE")
+    waits = [await waiting(locker, f"SELECT FROM t {row[row.index('WHERE') :]} FOR UPDATE")]
+    await late.run("BEGIN", "SELECT FROM t FOR KEY SHARE")
+    await early.run("COMMIT")
+    await updater.run(*[row] * PASSES_MAX)
+    waits.append(await waiting(updater, row))
+    assert cluster[3].store.coordinator.lone
+    await late.run("COMMIT")
+    assert await asyncio.gather(*waits) == ["ok"] * 2

@@ -10,6 +10,7 @@ import pytest
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node.incarnation import Incarnation
 from shardforge.sql.session.session import Session
+from tests.asynchronous import given_by
 from tests.inprocess import failure, run
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 
@@ -42,118 +43,108 @@ async def goes_on(client: SceneClient, node: int) -> None:
 
 @pytest.mark.parametrize("how", ["crash", "pause", "cut"])
 @pytest.mark.parametrize("lost", [1, 2], ids=["controller", "leader"])
-def test_a_lost_node_ends_only_its_own_sessions(lost: int, how: str) -> None:
-    async def scene(cluster: Cluster) -> None:
-        watcher = await cluster.session(3)
-        await watcher.run(*TABLE)
-        await cluster.lead(2, 2)
-        clients = {node: await busy_client(cluster, node) for node in (1, 2, 3, 4)}
-        gone, earlier = clients.pop(lost), cluster[lost].instance
-        if how == "crash":
-            await cluster.crash(lost)
-        else:
-            getattr(cluster, how)(lost)
-        await watcher.run(f"UPDATE t SET v = -1 WHERE id = {lost}", f"SELECT pg_advisory_lock({lost})")
-        for node, client in clients.items():
-            assert not await watcher.value(f"SELECT pg_try_advisory_lock({node})")
-            assert await watcher.outcome(f"SELECT FROM t WHERE id = {node} FOR UPDATE NOWAIT") == "55P03"
-            await goes_on(client, node)
+@given_by(run_scene, nodes=4)
+async def test_a_lost_node_ends_only_its_own_sessions(cluster: Cluster, *, lost: int, how: str) -> None:
+    watcher = await cluster.session(3)
+    await watcher.run(*TABLE)
+    await cluster.lead(2, 2)
+    clients = {node: await busy_client(cluster, node) for node in (1, 2, 3, 4)}
+    gone, earlier = clients.pop(lost), cluster[lost].instance
+    if how == "crash":
+        await cluster.crash(lost)
+    else:
+        getattr(cluster, how)(lost)
+    await watcher.run(f"UPDATE t SET v = -1 WHERE id = {lost}", f"SELECT pg_advisory_lock({lost})")
+    for node, client in clients.items():
+        assert not await watcher.value(f"SELECT pg_try_advisory_lock({node})")
+        assert await watcher.outcome(f"SELECT FROM t WHERE id = {node} FOR UPDATE NOWAIT") == "55P03"
+        await goes_on(client, node)
+    cluster.heal()
+    cluster.resume(lost)
+    if how == "crash":
+        await cluster.restart(lost)
+    await until(lambda: cluster[lost].serves and cluster[lost].instance is not earlier)
+    assert await gone.outcome("COMMIT") in ("57P01", "08006")
+    await asyncio.sleep(2)
+    again = await cluster.session(lost)
+    assert await again.value(f"SELECT count(*) FROM t WHERE v = {lost}") == 0
+    assert await again.value(TEMPORARY) == 3
+
+
+@given_by(run_scene)
+async def test_a_change_of_the_controller_ends_no_session(cluster: Cluster) -> None:
+    await (await cluster.session(1)).run(*TABLE)
+    clients = {node: await busy_client(cluster, node) for node in (1, 2, 3)}
+    for node in (2, 3, 1, 2):
+        await cluster.lead(0, node)
+        await until(lambda node=node: [one.id for one in cluster.nodes if one.controller] == [node])
+    for node, client in clients.items():
+        await goes_on(client, node)
+
+
+@given_by(run_scene)
+async def test_sessions_outlive_a_short_loss_of_the_majority_but_no_long_one(cluster: Cluster) -> None:
+    await (await cluster.session(1)).run(*TABLE)
+    client = await busy_client(cluster, 3)
+    for seconds in (6, 12):
+        cluster.cut(1)
+        cluster.cut(2)
+        await asyncio.sleep(seconds)
+        assert (cluster[3].instance is None) == (seconds == 12)
+        assert await (await cluster.session(3)).value("SHOW in_hot_standby") == "on"
         cluster.heal()
-        cluster.resume(lost)
-        if how == "crash":
-            await cluster.restart(lost)
-        await until(lambda: cluster[lost].serves and cluster[lost].instance is not earlier)
-        assert await gone.outcome("COMMIT") in ("57P01", "08006")
-        await asyncio.sleep(2)
-        again = await cluster.session(lost)
-        assert await again.value(f"SELECT count(*) FROM t WHERE v = {lost}") == 0
-        assert await again.value(TEMPORARY) == 3
-
-    run_scene(scene, nodes=4)
+        await until(lambda: all(node.serves for node in cluster.nodes))
+        if seconds == 6:
+            await goes_on(client, 3)
+    assert await client.outcome("SELECT 1") in ("57P01", "08006")
+    await (await cluster.session(3)).run("DELETE FROM t")
 
 
-def test_a_change_of_the_controller_ends_no_session() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await (await cluster.session(1)).run(*TABLE)
-        clients = {node: await busy_client(cluster, node) for node in (1, 2, 3)}
-        for node in (2, 3, 1, 2):
-            await cluster.lead(0, node)
-            await until(lambda node=node: [one.id for one in cluster.nodes if one.controller] == [node])
-        for node, client in clients.items():
-            await goes_on(client, node)
-
-    run_scene(scene)
-
-
-def test_sessions_outlive_a_short_loss_of_the_majority_but_no_long_one() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await (await cluster.session(1)).run(*TABLE)
-        client = await busy_client(cluster, 3)
-        for seconds in (6, 12):
-            cluster.cut(1)
-            cluster.cut(2)
-            await asyncio.sleep(seconds)
-            assert (cluster[3].instance is None) == (seconds == 12)
-            assert await (await cluster.session(3)).value("SHOW in_hot_standby") == "on"
-            cluster.heal()
-            await until(lambda: all(node.serves for node in cluster.nodes))
-            if seconds == 6:
-                await goes_on(client, 3)
-        assert await client.outcome("SELECT 1") in ("57P01", "08006")
-        await (await cluster.session(3)).run("DELETE FROM t")
-
-    run_scene(scene)
+@given_by(run_scene, nodes=4)
+async def test_a_node_without_its_lease_admits_nobody_by_its_old_catalog(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    cluster.cut(4)
+    await client.run("ALTER ROLE shardforge NOLOGIN")
+    assert cluster[4].instance.catalog.role_named("shardforge").login
+    login = asyncio.create_task(cluster[4].sessions.connected.serving())
+    await asyncio.sleep(1)
+    assert not login.done()
+    cluster.heal()
+    assert not (await login).catalog.role_named("shardforge").login
+    with pytest.raises(DatabaseError):
+        await cluster.session(4)
 
 
-def test_a_node_without_its_lease_admits_nobody_by_its_old_catalog() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await cluster.session(1)
-        cluster.cut(4)
-        await client.run("ALTER ROLE shardforge NOLOGIN")
-        assert cluster[4].instance.catalog.role_named("shardforge").login
-        login = asyncio.create_task(cluster[4].sessions.connected.serving())
-        await asyncio.sleep(1)
-        assert not login.done()
-        cluster.heal()
-        assert not (await login).catalog.role_named("shardforge").login
-        with pytest.raises(DatabaseError):
-            await cluster.session(4)
-
-    run_scene(scene, nodes=4)
-
-
-def test_a_minority_reads_the_past_and_writes_nothing() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client, stale = await cluster.session(1), cluster[3].lifecycle.stale_reads
-        await client.run(*TABLE)
-        await asyncio.sleep(1.5)
-        cluster.cut(3)
-        await client.run("INSERT INTO t SELECT generate_series(101, 200)")
-        await until(lambda: stale.standby)
-        past = Session(stale.standby, user="shardforge", database="shardforge")
-        reads = ("SELECT count(*) FROM t", "SELECT id FROM t WHERE id = 7")
-        for sql in (*reads, f"EXPLAIN ANALYZE {reads[1]}", "SELECT * FROM may_exist_by_now"):
-            with pytest.raises(ConsensusError, match="majority") as caught:
-                await run(past, sql)
-            assert "consistency_level" in caught.value.hint
-        await run(past, "SET shardforge.consistency_level = bounded")
-        assert [await run(past, sql) for sql in reads] == [[(100,)], [(7,)]]
-        await asyncio.sleep(7)
-        assert "max_staleness_ms" in (await failure(past, reads[0])).detail
-        await run(past, "SET shardforge.consistency_level = eventual")
-        assert [await run(past, sql) for sql in reads] == [[(100,)], [(7,)]]
-        for sql in ("INSERT INTO t VALUES (-1)", "DELETE FROM t", "CREATE TABLE u (a int)", "TRUNCATE t"):
-            assert (await failure(past, sql)).sqlstate == "25006"
-        connected = await cluster.session(3)
-        for replica in cluster[3].host.replicas:  # as when the node is back, and what was removed meanwhile arrives
-            replica.machine.gc_threshold = stale.standby.stale_store.timestamp + 1
-        assert [(await failure(past, sql)).sqlstate for sql in reads] == ["72000"] * 2
-        cluster.heal()
-        await until(lambda: stale.standby is None)
-        assert await connected.outcome("SELECT 1") in ("57P01", "08006")
-        assert await (await cluster.session(3)).value(reads[0]) == 200
-
-    run_scene(scene, configure=lambda c: replace(c, replication=replace(c.replication, max_staleness_ms=10_000)))
+@given_by(run_scene, configure=lambda c: replace(c, replication=replace(c.replication, max_staleness_ms=10_000)))
+async def test_a_minority_reads_the_past_and_writes_nothing(cluster: Cluster) -> None:
+    client, stale = await cluster.session(1), cluster[3].lifecycle.stale_reads
+    await client.run(*TABLE)
+    await asyncio.sleep(1.5)
+    cluster.cut(3)
+    await client.run("INSERT INTO t SELECT generate_series(101, 200)")
+    await until(lambda: stale.standby)
+    past = Session(stale.standby, user="shardforge", database="shardforge")
+    reads = ("SELECT count(*) FROM t", "SELECT id FROM t WHERE id = 7")
+    for sql in (*reads, f"EXPLAIN ANALYZE {reads[1]}", "SELECT * FROM may_exist_by_now"):
+        with pytest.raises(ConsensusError, match="majority") as caught:
+            await run(past, sql)
+        assert "consistency_level" in caught.value.hint
+    await run(past, "SET shardforge.consistency_level = bounded")
+    assert [await run(past, sql) for sql in reads] == [[(100,)], [(7,)]]
+    await asyncio.sleep(7)
+    assert "max_staleness_ms" in (await failure(past, reads[0])).detail
+    await run(past, "SET shardforge.consistency_level = eventual")
+    assert [await run(past, sql) for sql in reads] == [[(100,)], [(7,)]]
+    for sql in ("INSERT INTO t VALUES (-1)", "DELETE FROM t", "CREATE TABLE u (a int)", "TRUNCATE t"):
+        assert (await failure(past, sql)).sqlstate == "25006"
+    connected = await cluster.session(3)
+    for replica in cluster[3].host.replicas:  # as when the node is back, and what was removed meanwhile arrives
+        replica.machine.gc_threshold = stale.standby.stale_store.timestamp + 1
+    assert [(await failure(past, sql)).sqlstate for sql in reads] == ["72000"] * 2
+    cluster.heal()
+    await until(lambda: stale.standby is None)
+    assert await connected.outcome("SELECT 1") in ("57P01", "08006")
+    assert await (await cluster.session(3)).value(reads[0]) == 200
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -14,6 +14,7 @@ from shardforge.shard.replica.member import GroupMember
 from shardforge.shard.replica.replica import Replica
 from shardforge.sim import run
 from shardforge.sim.workloads.basic import WORKLOADS
+from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, now, run_scene, until
 
 pytestmark = pytest.mark.interpreted
@@ -60,37 +61,32 @@ def test_an_observer_catches_up_and_never_votes(first: int) -> None:
         assert not report.violations, report
 
 
-def test_losing_an_observer_costs_the_clients_of_other_nodes_nothing() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await cluster.session(2)
-        await client.run("CREATE TABLE t (id int PRIMARY KEY)")
-        await until(lambda: cluster[4].host.whole)
-        await cluster.crash(4)
-        for row in range(60):  # it is declared dead meanwhile, and comes back
-            began = now()
-            await client.run(f"INSERT INTO t VALUES ({row})")
-            assert now() - began < 0.05
-            await asyncio.sleep(0.1)
-            if row == 50:
-                cluster[4].start()
-
-    run_scene(scene, nodes=4, observers=1)
+@given_by(run_scene, nodes=4, observers=1)
+async def test_losing_an_observer_costs_the_clients_of_other_nodes_nothing(cluster: Cluster) -> None:
+    client = await cluster.session(2)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+    await until(lambda: cluster[4].host.whole)
+    await cluster.crash(4)
+    for row in range(60):  # it is declared dead meanwhile, and comes back
+        began = now()
+        await client.run(f"INSERT INTO t VALUES ({row})")
+        assert now() - began < 0.05
+        await asyncio.sleep(0.1)
+        if row == 50:
+            cluster[4].start()
 
 
-def test_a_majority_of_the_voters_is_needed() -> None:
+@given_by(run_scene, nodes=4, observers=1)
+async def test_a_majority_of_the_voters_is_needed(cluster: Cluster) -> None:
     """Two of three voters are gone: with the observer half of the nodes are there, and nobody serves."""
-
-    async def scene(cluster: Cluster) -> None:
-        observer = cluster[4].host
-        await until(lambda: observer.whole and all(4 in one.group.members.learners for one in observer.replicas))
-        await cluster.crash(2)
-        await cluster.crash(3)
-        await asyncio.sleep(10)
-        assert not any(node.serves for node in cluster.nodes)
-        assert observer.meta.group.lead is None, "it follows nobody"
-        await cluster.restart(2)
-        assert cluster.controller in (1, 2)
-        await until(lambda: cluster[4].serves)
-        await (await cluster.session(4)).run("CREATE TABLE t (id int PRIMARY KEY)")
-
-    run_scene(scene, nodes=4, observers=1)
+    observer = cluster[4].host
+    await until(lambda: observer.whole and all(4 in one.group.members.learners for one in observer.replicas))
+    await cluster.crash(2)
+    await cluster.crash(3)
+    await asyncio.sleep(10)
+    assert not any(node.serves for node in cluster.nodes)
+    assert observer.meta.group.lead is None, "it follows nobody"
+    await cluster.restart(2)
+    assert cluster.controller in (1, 2)
+    await until(lambda: cluster[4].serves)
+    await (await cluster.session(4)).run("CREATE TABLE t (id int PRIMARY KEY)")

@@ -18,6 +18,7 @@ from shardforge.rpc.calls import pack
 from shardforge.sim.run import play
 from shardforge.sim.world import SimClock, World
 from shardforge.sql.session.cluster import system_settings
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 
@@ -74,56 +75,50 @@ def test_a_build_in_which_a_majority_founds_is_noticed() -> None:
         assert max(clusters_founded(seed) for seed in range(10)) > 1
 
 
-def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client, node = await cluster.session(1), cluster[3]
-        await client.run("CREATE TABLE t (id int PRIMARY KEY)")
-        await cluster.crash(3)
-        copy = node.disk.crash()
-        await cluster.restart(3)
-        await client.run(*(f"INSERT INTO t VALUES ({number})" for number in range(8)))
-        await asyncio.sleep(0.5)
-        await cluster.crash(3)
-        node.disk = copy
-        node.start()
-        await until(lambda: any("old copy" in failure for failure in node.failures))
-        await until(lambda: sum(one.is_whole and 3 in one.group.members.voters for one in node.host.replicas) == 3)
-        await cluster.crash(1)
-        await until(lambda: node.serves)
-        assert await (await cluster.session(3)).value("SELECT count(*) FROM t") == 8
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt(cluster: Cluster) -> None:
+    client, node = await cluster.session(1), cluster[3]
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+    await cluster.crash(3)
+    copy = node.disk.crash()
+    await cluster.restart(3)
+    await client.run(*(f"INSERT INTO t VALUES ({number})" for number in range(8)))
+    await asyncio.sleep(0.5)
+    await cluster.crash(3)
+    node.disk = copy
+    node.start()
+    await until(lambda: any("old copy" in failure for failure in node.failures))
+    await until(lambda: sum(one.is_whole and 3 in one.group.members.voters for one in node.host.replicas) == 3)
+    await cluster.crash(1)
+    await until(lambda: node.serves)
+    assert await (await cluster.session(3)).value("SELECT count(*) FROM t") == 8
 
 
-def test_a_cluster_remembers_its_copies_and_follows_a_new_factor() -> None:
-    async def scene(cluster: Cluster) -> None:
-        controller = cluster[1].controller
-        await until(lambda: len(controller.sight().alive) == 5)
-        await (await cluster.session(2)).run("ALTER SYSTEM SET replication.factor = 5")
-        await until(lambda: all(len(one.members.voters) == 5 for one in controller.shards()))
-        await cluster[1].begin(controller.drain(NodeId(5)))
-        await until(lambda: len(controller.view().known) == 4)
-        await cluster.crash(1)
-        await until(lambda: cluster.controller and cluster[cluster.controller].controller)
-        assert machines_ever(cluster[cluster.controller].controller.members) == 5
-
-    run_scene(scene, nodes=5)
+@given_by(run_scene, nodes=5)
+async def test_a_cluster_remembers_its_copies_and_follows_a_new_factor(cluster: Cluster) -> None:
+    controller = cluster[1].controller
+    await until(lambda: len(controller.sight().alive) == 5)
+    await (await cluster.session(2)).run("ALTER SYSTEM SET replication.factor = 5")
+    await until(lambda: all(len(one.members.voters) == 5 for one in controller.shards()))
+    await cluster[1].begin(controller.drain(NodeId(5)))
+    await until(lambda: len(controller.view().known) == 4)
+    await cluster.crash(1)
+    await until(lambda: cluster.controller and cluster[cluster.controller].controller)
+    assert machines_ever(cluster[cluster.controller].controller.members) == 5
 
 
-def test_a_node_leaves_only_when_it_has_deleted_its_replicas() -> None:
-    async def scene(cluster: Cluster) -> None:
-        controller = cluster[1].controller
-        await until(lambda: len(controller.sight().alive) == 4)
-        lost = cluster.hold(DROP, to=3, count=None)
-        await cluster[1].begin(controller.drain(NodeId(3)))
-        await until(lambda: lost.time_out() or not any(3 in one.nodes for one in controller.shards()))
-        asked = len(lost.parcels)
-        await until(lambda: lost.time_out() or len(lost.parcels) >= asked + 3 or 3 not in controller.view().known)
-        lost.drop()
-        await until(lambda: 3 not in controller.view().known)
-        assert cluster[3].host.replicas == []
-
-    run_scene(scene, nodes=4)
+@given_by(run_scene, nodes=4)
+async def test_a_node_leaves_only_when_it_has_deleted_its_replicas(cluster: Cluster) -> None:
+    controller = cluster[1].controller
+    await until(lambda: len(controller.sight().alive) == 4)
+    lost = cluster.hold(DROP, to=3, count=None)
+    await cluster[1].begin(controller.drain(NodeId(3)))
+    await until(lambda: lost.time_out() or not any(3 in one.nodes for one in controller.shards()))
+    asked = len(lost.parcels)
+    await until(lambda: lost.time_out() or len(lost.parcels) >= asked + 3 or 3 not in controller.view().known)
+    lost.drop()
+    await until(lambda: 3 not in controller.view().known)
+    assert cluster[3].host.replicas == []
 
 
 async def a_setting_outlives_the_node_that_has_set_it(cluster: Cluster) -> None:

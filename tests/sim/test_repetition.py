@@ -14,6 +14,7 @@ from shardforge.sim.driver import message
 from shardforge.sql.session.transaction.repetition import REPETITIONS_MAX
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.transaction import Transaction
+from tests.asynchronous import given_by
 from tests.sim.commit_scenes import CLIENT, Stage, add, play
 from tests.sim.scenes import run_scene
 from tests.sim.test_ddl import clients_with_table, waiting
@@ -33,22 +34,20 @@ def query(text: str) -> bytes:
 
 
 @pytest.mark.parametrize("way", ["simple", "extended", "direct"])
-def test_a_lock_that_a_reclaim_has_lost_costs_the_client_nothing(way: str) -> None:
-    async def scene(s: Stage) -> None:
-        text, node, commit = f"{add(s.a)} RETURNING n", s.cluster[CLIENT], s.hold(OnePhaseCommit)
-        if way == "direct":
-            answer = node.begin(node.session().execute(text))
-        else:
-            sent = query(text) if way == "simple" else executed(text) + SYNC
-            answer = asyncio.create_task(s.client.driver._answer(sent))
-        await commit.caught()
-        await s.miss_reclaim(1)
-        await s.other.run(add(s.a, 10))
-        commit.drop()
-        assert await answer == ([(11,)], "UPDATE 1")
-        await s.expect(11, s.a)
-
-    play(scene)
+@given_by(play)
+async def test_a_lock_that_a_reclaim_has_lost_costs_the_client_nothing(s: Stage, *, way: str) -> None:
+    text, node, commit = f"{add(s.a)} RETURNING n", s.cluster[CLIENT], s.hold(OnePhaseCommit)
+    if way == "direct":
+        answer = node.begin(node.session().execute(text))
+    else:
+        sent = query(text) if way == "simple" else executed(text) + SYNC
+        answer = asyncio.create_task(s.client.driver._answer(sent))
+    await commit.caught()
+    await s.miss_reclaim(1)
+    await s.other.run(add(s.a, 10))
+    commit.drop()
+    assert await answer == ([(11,)], "UPDATE 1")
+    await s.expect(11, s.a)
 
 
 CASES = [
@@ -97,13 +96,11 @@ def test_only_a_lone_statement_that_nobody_has_heard_of_is_repeated(monkeypatch:
 
 
 @pytest.mark.parametrize("statement", ["CREATE MATERIALIZED VIEW m AS TABLE v", "CREATE TABLE m AS TABLE v"])
-def test_a_query_is_stored_beside_other_ddl_also_in_a_block(statement: str) -> None:
-    async def scene(cluster) -> None:
-        _, two, three = await clients_with_table(cluster)
-        await two.run("CREATE VIEW v AS SELECT n FROM t", "BEGIN", "CREATE OR REPLACE VIEW v AS SELECT n, id FROM t")
-        made = await waiting(three.start("BEGIN", statement, "COMMIT"))
-        await two.run("COMMIT")
-        assert await made == "ok"
-        assert await three.rows("TABLE m") == [(1, 1)]
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_query_is_stored_beside_other_ddl_also_in_a_block(cluster, *, statement: str) -> None:
+    _, two, three = await clients_with_table(cluster)
+    await two.run("CREATE VIEW v AS SELECT n FROM t", "BEGIN", "CREATE OR REPLACE VIEW v AS SELECT n, id FROM t")
+    made = await waiting(three.start("BEGIN", statement, "COMMIT"))
+    await two.run("COMMIT")
+    assert await made == "ok"
+    assert await three.rows("TABLE m") == [(1, 1)]

@@ -13,6 +13,7 @@ from shardforge.shard.leader import recovery
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.state.command import Prepare
 from shardforge.txn import commit
+from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
 pytestmark = pytest.mark.interpreted
@@ -70,34 +71,30 @@ def counted_intents() -> Iterator[list[int]]:
     ],
     ids=["dense", "too many", "too large"],
 )
-def test_only_a_dense_commit_needs_no_intents(rows: int, text: str, intents: int) -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await client_of(cluster)
-        with counted_intents() as counts:
-            await client.run(insert(rows, text))
-        assert sum(counts) == intents
-        await expect(client, rows)
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_only_a_dense_commit_needs_no_intents(cluster: Cluster, *, rows: int, text: str, intents: int) -> None:
+    client = await client_of(cluster)
+    with counted_intents() as counts:
+        await client.run(insert(rows, text))
+    assert sum(counts) == intents
+    await expect(client, rows)
 
 
-def test_a_dense_commit_is_whole_after_a_split_and_a_new_leader() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await client_of(cluster)
-        held = cluster.hold(OnePhaseCommit, sender=CLIENT)
-        outcome = client.start(insert())
-        await held.caught()
-        finishes = cluster.hold(Finish, sender=CLIENT, count=None)
-        with counted_intents() as counts:
-            child = await cluster.split(1)
-            held.release()
-            await finishes.caught()
-        assert 0 < sum(counts) < WRITES
-        for shard in (1, child):
-            await cluster.lead(shard, 1)
-        finishes.release()
-        assert await outcome == "ok"
-        await expect(client, ROWS)
-        await until(lambda: not any(one.pending.commits for one in cluster[1].services.leaders.led.values()))
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_a_dense_commit_is_whole_after_a_split_and_a_new_leader(cluster: Cluster) -> None:
+    client = await client_of(cluster)
+    held = cluster.hold(OnePhaseCommit, sender=CLIENT)
+    outcome = client.start(insert())
+    await held.caught()
+    finishes = cluster.hold(Finish, sender=CLIENT, count=None)
+    with counted_intents() as counts:
+        child = await cluster.split(1)
+        held.release()
+        await finishes.caught()
+    assert 0 < sum(counts) < WRITES
+    for shard in (1, child):
+        await cluster.lead(shard, 1)
+    finishes.release()
+    assert await outcome == "ok"
+    await expect(client, ROWS)
+    await until(lambda: not any(one.pending.commits for one in cluster[1].services.leaders.led.values()))

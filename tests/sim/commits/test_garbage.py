@@ -17,6 +17,7 @@ from shardforge.shard.state import dirt
 from shardforge.shard.state.command import Outcome
 from shardforge.storage import mvcc
 from shardforge.txn.writes import WriteMemory
+from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, run_scene, until
 
 ROWS = 300
@@ -79,39 +80,33 @@ def test_an_idle_cluster_collects_when_the_retention_ends_and_then_does_nothing(
 
 
 @pytest.mark.parametrize(("deleted", "count"), [(0, 1), (10, 2)])
-def test_a_new_tenure_sweeps_again_only_for_retained_garbage(sweeps, deleted, count):
-    async def scene(cluster, client):
-        await client.run(f"DELETE FROM t WHERE id <= {deleted}")
-        sweeps.clear()
-        await cluster.restart(1)
-        await (await cluster.session(1)).run(f"UPDATE t SET n = 1 WHERE id = {ROWS}")  # the queue knows this one
-        await asyncio.sleep(3 * RETENTION)
-        assert (versions(cluster), sweeps.count(1)) == (ROWS - deleted, count)
-
-    play(scene)
+@given_by(play)
+async def test_a_new_tenure_sweeps_again_only_for_retained_garbage(cluster, client, *, sweeps, deleted, count):
+    await client.run(f"DELETE FROM t WHERE id <= {deleted}")
+    sweeps.clear()
+    await cluster.restart(1)
+    await (await cluster.session(1)).run(f"UPDATE t SET n = 1 WHERE id = {ROWS}")  # the queue knows this one
+    await asyncio.sleep(3 * RETENTION)
+    assert (versions(cluster), sweeps.count(1)) == (ROWS - deleted, count)
 
 
-def test_one_large_transaction_after_another_does_not_put_the_sweep_off():
-    async def scene(cluster, client):
-        for _ in range(4):
-            await client.run("UPDATE t SET n = n + 1")
-            await asyncio.sleep(RETENTION / 2)
-        assert versions(cluster) < 5 * ROWS
-        await until(lambda: versions(cluster) == ROWS)
-
-    play(scene, row_locks=20)
+@given_by(play, row_locks=20)
+async def test_one_large_transaction_after_another_does_not_put_the_sweep_off(cluster, client):
+    for _ in range(4):
+        await client.run("UPDATE t SET n = n + 1")
+        await asyncio.sleep(RETENTION / 2)
+    assert versions(cluster) < 5 * ROWS
+    await until(lambda: versions(cluster) == ROWS)
 
 
-def test_deletions_that_are_resolved_after_their_retention_are_collected():
-    async def scene(cluster, client):
-        begin, loop = Resolution.begin, asyncio.get_running_loop()
-        with patch.object(Resolution, "begin", lambda self, **_: loop.call_later(2 * RETENTION, begin, self)):
-            await client.run("DELETE FROM t")
-            await asyncio.sleep(1)
-        assert versions(cluster) == ROWS
-        await until(lambda: not versions(cluster), 3 * RETENTION)
-
-    play(scene)
+@given_by(play)
+async def test_deletions_that_are_resolved_after_their_retention_are_collected(cluster, client):
+    begin, loop = Resolution.begin, asyncio.get_running_loop()
+    with patch.object(Resolution, "begin", lambda self, **_: loop.call_later(2 * RETENTION, begin, self)):
+        await client.run("DELETE FROM t")
+        await asyncio.sleep(1)
+    assert versions(cluster) == ROWS
+    await until(lambda: not versions(cluster), 3 * RETENTION)
 
 
 @pytest.mark.parametrize("row_locks", [0, 20])
@@ -266,20 +261,18 @@ def test_spans_stay_dirty_when_the_outcome_of_an_age_is_unknown(looked, monkeypa
     play(scene)
 
 
-def test_data_of_an_earlier_release_is_swept_once(looked):
-    async def scene(cluster, client):
-        await client.run("UPDATE t SET n = 1")
-        machine = cluster[1].host.find(1).machine
-        machine.engine.delete_span(*mvcc.DIRT)
-        machine.engine.flush()
-        for least, most in (2 * ROWS, 4 * ROWS), (0, 0):
-            looked.clear()
-            await cluster.restart(1)
-            await asyncio.sleep(3 * RETENTION)
-            assert versions(cluster) == ROWS
-            assert least <= sum(looked) <= most
-
-    play(scene)
+@given_by(play)
+async def test_data_of_an_earlier_release_is_swept_once(cluster, client, *, looked):
+    await client.run("UPDATE t SET n = 1")
+    machine = cluster[1].host.find(1).machine
+    machine.engine.delete_span(*mvcc.DIRT)
+    machine.engine.flush()
+    for least, most in (2 * ROWS, 4 * ROWS), (0, 0):
+        looked.clear()
+        await cluster.restart(1)
+        await asyncio.sleep(3 * RETENTION)
+        assert versions(cluster) == ROWS
+        assert least <= sum(looked) <= most
 
 
 @pytest.mark.parametrize("streams", [False, True])

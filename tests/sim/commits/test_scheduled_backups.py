@@ -26,6 +26,7 @@ from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.txn.internal import transact
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed
@@ -158,52 +159,46 @@ def test_a_short_disk_ends_the_wait_for_a_place() -> None:
     play(scene)
 
 
-def test_a_reset_releases_old_versions_while_the_place_hangs_and_the_place_stays_the_clusters() -> None:
-    async def scene(s: Stage) -> None:
-        await s.schedule("1s")
-        await s.next_backup()
-        s.place.hung_until = inf
-        await asyncio.sleep(1.5)
-        await s.run("ALTER SYSTEM RESET backup.destination")
-        await until(lambda: not s.kept, 5)
-        assert (s.status["state"], s.status["moments"]) == ("off", [])
-        s.place.hung_until = 0
-        await s.schedule()
-        await until(lambda: len(s.status["moments"]) == 2, 5)
-
-    play(scene)
+@given_by(play)
+async def test_a_reset_releases_old_versions_while_the_place_hangs_and_the_place_stays_the_clusters(s: Stage) -> None:
+    await s.schedule("1s")
+    await s.next_backup()
+    s.place.hung_until = inf
+    await asyncio.sleep(1.5)
+    await s.run("ALTER SYSTEM RESET backup.destination")
+    await until(lambda: not s.kept, 5)
+    assert (s.status["state"], s.status["moments"]) == ("off", [])
+    s.place.hung_until = 0
+    await s.schedule()
+    await until(lambda: len(s.status["moments"]) == 2, 5)
 
 
-def test_a_foreign_place_is_a_lasting_error_until_it_is_taken_over() -> None:
-    async def scene(s: Stage) -> None:
-        node = s.cluster[1]
-        with pytest.raises(QueryError, match="is not set"):
-            await node.begin(back_up_now(node.instance))
-        await s.archive.write("cluster-000001", Claim("another"))
-        await s.schedule("1h")
-        with pytest.raises(QueryError, match="another cluster"):
-            await node.begin(back_up_now(node.instance))
-        assert (s.status["state"], s.status["last_error"]["sqlstate"], s.kept) == ("failing", "55000", [])
-        await s.archive.write("cluster-000002", Claim(node.instance.cluster_id))
-        first = await node.begin(back_up_now(node.instance))
-        assert await node.begin(back_up_now(node.instance)) > first
-        assert (s.status["state"], s.status["last_error"], await s.spans()) == ("on", None, 1)
-
-    play(scene)
+@given_by(play)
+async def test_a_foreign_place_is_a_lasting_error_until_it_is_taken_over(s: Stage) -> None:
+    node = s.cluster[1]
+    with pytest.raises(QueryError, match="is not set"):
+        await node.begin(back_up_now(node.instance))
+    await s.archive.write("cluster-000001", Claim("another"))
+    await s.schedule("1h")
+    with pytest.raises(QueryError, match="another cluster"):
+        await node.begin(back_up_now(node.instance))
+    assert (s.status["state"], s.status["last_error"]["sqlstate"], s.kept) == ("failing", "55000", [])
+    await s.archive.write("cluster-000002", Claim(node.instance.cluster_id))
+    first = await node.begin(back_up_now(node.instance))
+    assert await node.begin(back_up_now(node.instance)) > first
+    assert (s.status["state"], s.status["last_error"], await s.spans()) == ("on", None, 1)
 
 
-def test_a_standby_makes_backups_only_after_its_promotion() -> None:
-    async def scene(s: Stage) -> None:
-        node = s.cluster[1]
-        s.cluster.world.places["/first"] = s.place.archive
-        await node.begin(begin_following(node.instance, "/first"))
-        await s.schedule("1s")
-        await asyncio.sleep(2)
-        assert (s.status["state"], metrics(s), await s.archive.backups()) == ("standby", {}, [])
-        await node.begin(transact(node.store.coordinator, lambda one: end_record(one, Record("/first"))))
-        await s.next_backup(3)
-
-    play(scene)
+@given_by(play)
+async def test_a_standby_makes_backups_only_after_its_promotion(s: Stage) -> None:
+    node = s.cluster[1]
+    s.cluster.world.places["/first"] = s.place.archive
+    await node.begin(begin_following(node.instance, "/first"))
+    await s.schedule("1s")
+    await asyncio.sleep(2)
+    assert (s.status["state"], metrics(s), await s.archive.backups()) == ("standby", {}, [])
+    await node.begin(transact(node.store.coordinator, lambda one: end_record(one, Record("/first"))))
+    await s.next_backup(3)
 
 
 @pytest.mark.slow
@@ -240,22 +235,20 @@ def test_a_longer_interval_costs_no_moment(monkeypatch: pytest.MonkeyPatch) -> N
     play(scene)
 
 
-def test_a_first_backup_whose_last_answer_is_lost_is_not_made_again() -> None:
-    async def scene(s: Stage) -> None:
-        put = s.place.put
+@given_by(play)
+async def test_a_first_backup_whose_last_answer_is_lost_is_not_made_again(s: Stage) -> None:
+    put = s.place.put
 
-        async def unanswered(name: str, data: bytes) -> None:
-            await put(name, data)
-            if name.endswith("/manifest"):
-                s.place.put = put
-                raise StorageError("the line is cut")
+    async def unanswered(name: str, data: bytes) -> None:
+        await put(name, data)
+        if name.endswith("/manifest"):
+            s.place.put = put
+            raise StorageError("the line is cut")
 
-        s.place.put = unanswered
-        await s.schedule("1s")
-        await s.next_backup()
-        assert ([backup.full for backup in await s.archive.backups()], await s.spans()) == ([True, False], 1)
-
-    play(scene)
+    s.place.put = unanswered
+    await s.schedule("1s")
+    await s.next_backup()
+    assert ([backup.full for backup in await s.archive.backups()], await s.spans()) == ([True, False], 1)
 
 
 async def a_slow_full_backup(s: Stage, monkeypatch: pytest.MonkeyPatch) -> str:
@@ -314,38 +307,34 @@ def test_writes_that_hang_while_reads_work_keep_versions_only_for_a_time(monkeyp
     play(scene)
 
 
-def test_another_place_at_the_destination_is_refused_until_that_is_set_again() -> None:
-    async def scene(s: Stage) -> None:
-        await s.schedule("1s")
-        await s.next_backup()
-        await s.place.delete([HEADER])
-        local = MemoryPlace()
-        await local.put(HEADER, msgspec.json.encode(header := Header(FORMAT, "local")))
-        s.cluster.world.places[DESTINATION] = lambda: asyncio.sleep(
-            0, Archive(local, header, Codec(), on_this_thread, lambda: "0")
-        )
-        await until(lambda: s.status["state"] == "failing", 5)
-        await asyncio.sleep(1.5)
-        assert (s.status["last_error"]["sqlstate"], s.kept, list(await local.names())) == ("58P01", ["place"], [HEADER])
-        await s.run("ALTER SYSTEM RESET backup.destination")
-        await s.schedule()
-        await until(lambda: s.kept == ["local"], 5)
-
-    play(scene)
+@given_by(play)
+async def test_another_place_at_the_destination_is_refused_until_that_is_set_again(s: Stage) -> None:
+    await s.schedule("1s")
+    await s.next_backup()
+    await s.place.delete([HEADER])
+    local = MemoryPlace()
+    await local.put(HEADER, msgspec.json.encode(header := Header(FORMAT, "local")))
+    s.cluster.world.places[DESTINATION] = lambda: asyncio.sleep(
+        0, Archive(local, header, Codec(), on_this_thread, lambda: "0")
+    )
+    await until(lambda: s.status["state"] == "failing", 5)
+    await asyncio.sleep(1.5)
+    assert (s.status["last_error"]["sqlstate"], s.kept, list(await local.names())) == ("58P01", ["place"], [HEADER])
+    await s.run("ALTER SYSTEM RESET backup.destination")
+    await s.schedule()
+    await until(lambda: s.kept == ["local"], 5)
 
 
 @pytest.mark.parametrize("role", [ClusterRole.STANDBY, ClusterRole.DEMOTED])
-def test_a_cluster_that_takes_no_writes_makes_no_backups_and_is_not_late(role: ClusterRole) -> None:
-    async def scene(s: Stage) -> None:
-        await s.schedule("1s")
-        await s.next_backup()
-        await s.cluster[1].begin(change_role(s.cluster[1].instance, lambda *_: asyncio.sleep(0, role)))
-        await asyncio.sleep(0.5)
-        before = await s.archive.place.names()
-        await asyncio.sleep(2)
-        assert (s.status["state"], metrics(s), await s.archive.place.names()) == (role.value, {}, before)
-
-    play(scene)
+@given_by(play)
+async def test_a_cluster_that_takes_no_writes_makes_no_backups_and_is_not_late(s: Stage, *, role: ClusterRole) -> None:
+    await s.schedule("1s")
+    await s.next_backup()
+    await s.cluster[1].begin(change_role(s.cluster[1].instance, lambda *_: asyncio.sleep(0, role)))
+    await asyncio.sleep(0.5)
+    before = await s.archive.place.names()
+    await asyncio.sleep(2)
+    assert (s.status["state"], metrics(s), await s.archive.place.names()) == (role.value, {}, before)
 
 
 @pytest.mark.parametrize("seed", slow_after(0, range(1, 5)))

@@ -23,6 +23,7 @@ from shardforge.shard.sharing.commit_ends import BUSY_COMMITS
 from shardforge.shard.sharing.loans import LOAN_SECONDS
 from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PAUSES, PERIOD_LOOKS
 from shardforge.sim.network import RAFT
+from tests.asynchronous import given_by
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, Stage, play
 from tests.sim.scenes import Held, SceneClient, now, until
 from tests.sim.seeds import assert_sound
@@ -49,15 +50,13 @@ async def together(clients: list[SceneClient], *statements: str) -> None:
     await asyncio.gather(*[client.run(*statements) for client in clients])
 
 
-def test_the_processes_of_a_lone_machine_read_without_a_message() -> None:
-    async def scene(s: Stage) -> None:
-        reader, counts = await s.warm_reader(2), count_reading_calls(s)
-        for count in range(1, 6):
-            await s.writer.run(ADD)
-            assert [await reader.value(query) for query in (BY_KEY, SCAN, "SELECT sum(n) FROM t")] == [count] * 3
-        assert not counts
-
-    play(scene, machines=1)
+@given_by(play, machines=1)
+async def test_the_processes_of_a_lone_machine_read_without_a_message(s: Stage) -> None:
+    reader, counts = await s.warm_reader(2), count_reading_calls(s)
+    for count in range(1, 6):
+        await s.writer.run(ADD)
+        assert [await reader.value(query) for query in (BY_KEY, SCAN, "SELECT sum(n) FROM t")] == [count] * 3
+    assert not counts
 
 
 @pytest.mark.parametrize("leader", [1, 3])
@@ -107,108 +106,94 @@ def test_a_reader_watches_the_board_of_a_busy_leader_for_a_while(count: int, sec
     play(scene)
 
 
-def test_a_lone_client_waits_for_one_round_trip() -> None:
-    async def scene(s: Stage) -> None:
-        reader, counts = await s.warm_reader(5), count_reading_calls(s)
-        await reader.run(SCAN, BY_KEY)
-        assert counts == {("AskSnapshot", 5): 1, ("ReadKeys", 5): 1}
-
-    play(scene)
+@given_by(play)
+async def test_a_lone_client_waits_for_one_round_trip(s: Stage) -> None:
+    reader, counts = await s.warm_reader(5), count_reading_calls(s)
+    await reader.run(SCAN, BY_KEY)
+    assert counts == {("AskSnapshot", 5): 1, ("ReadKeys", 5): 1}
 
 
-def test_a_first_process_that_stands_still_holds_nobody_up() -> None:
-    async def scene(s: Stage) -> None:
-        clients = [await s.warm_reader(node) for node in (5, 8)]
-        s.cluster.pause(2)
-        await s.writer.run(ADD)
-        began = now()
-        await together(clients, *20 * (SCAN,))
-        assert now() - began < 0.5
-        assert [await client.value(SCAN) for client in clients] == [1, 1]
-
-    play(scene, processes=3)
+@given_by(play, processes=3)
+async def test_a_first_process_that_stands_still_holds_nobody_up(s: Stage) -> None:
+    clients = [await s.warm_reader(node) for node in (5, 8)]
+    s.cluster.pause(2)
+    await s.writer.run(ADD)
+    began = now()
+    await together(clients, *20 * (SCAN,))
+    assert now() - began < 0.5
+    assert [await client.value(SCAN) for client in clients] == [1, 1]
 
 
-def test_a_reader_that_stands_still_for_a_minute_holds_nobody_up() -> None:
-    async def scene(s: Stage) -> None:
-        await s.warm_reader(4)
-        s.cluster.pause(4)
-        began = now()
-        await s.writer.run(*100 * [ADD])
-        assert now() - began < 1
-        await asyncio.sleep(60)
-        assert not s.cluster[1].host.find(1).machine.engine.is_showing
-        s.cluster.resume(4)
-        await asyncio.sleep(2)
-        assert await (await s.warm_reader(4)).value(BY_KEY) == 100
-
-    play(scene)
+@given_by(play)
+async def test_a_reader_that_stands_still_for_a_minute_holds_nobody_up(s: Stage) -> None:
+    await s.warm_reader(4)
+    s.cluster.pause(4)
+    began = now()
+    await s.writer.run(*100 * [ADD])
+    assert now() - began < 1
+    await asyncio.sleep(60)
+    assert not s.cluster[1].host.find(1).machine.engine.is_showing
+    s.cluster.resume(4)
+    await asyncio.sleep(2)
+    assert await (await s.warm_reader(4)).value(BY_KEY) == 100
 
 
-def test_a_mirror_and_its_loan_end_when_nobody_reads() -> None:
-    async def scene(s: Stage) -> None:
-        await s.warm_reader(2)
-        owner, reader = s.cluster[1].services.copies, s.cluster[2].services.copies
-        assert owner.metrics()["replicas_lent"] == reader.metrics()["mirrors"] > 0
-        await asyncio.sleep((IDLE_PERIODS_MAX + 1) * PERIOD_SECONDS + LOAN_SECONDS + 2)
-        assert (owner.metrics()["replicas_lent"], reader.metrics()["mirrors"]) == (0, 0)
-        assert not s.cluster[1].host.find(1).machine.engine.is_showing
-
-    play(scene, machines=1)
+@given_by(play, machines=1)
+async def test_a_mirror_and_its_loan_end_when_nobody_reads(s: Stage) -> None:
+    await s.warm_reader(2)
+    owner, reader = s.cluster[1].services.copies, s.cluster[2].services.copies
+    assert owner.metrics()["replicas_lent"] == reader.metrics()["mirrors"] > 0
+    await asyncio.sleep((IDLE_PERIODS_MAX + 1) * PERIOD_SECONDS + LOAN_SECONDS + 2)
+    assert (owner.metrics()["replicas_lent"], reader.metrics()["mirrors"]) == (0, 0)
+    assert not s.cluster[1].host.find(1).machine.engine.is_showing
 
 
-def test_not_even_an_idle_cursor_keeps_the_files_of_a_closed_mirror() -> None:
-    async def scene(s: Stage) -> None:
-        await s.cluster.lead(1, 3)
-        await s.writer.run("INSERT INTO t SELECT generate_series(4, 1500)")
-        reader = await s.warm_reader(5)
-        await reader.run("BEGIN", "DECLARE idle NO SCROLL CURSOR FOR SELECT id FROM t", "FETCH idle")
-        engine = weakref.ref(s.copy_at(5).engine)
-        s.copy_at(5).give_up()
-        await until(lambda: s.copy_at(5) is None)
-        gc.collect()
-        assert engine() is None
-        await s.writer.run("DELETE FROM t WHERE id > 1490")
-        assert await reader.rows("FETCH ALL idle") == [(row,) for row in range(2, 1501)]
-
-    play(scene)
+@given_by(play)
+async def test_not_even_an_idle_cursor_keeps_the_files_of_a_closed_mirror(s: Stage) -> None:
+    await s.cluster.lead(1, 3)
+    await s.writer.run("INSERT INTO t SELECT generate_series(4, 1500)")
+    reader = await s.warm_reader(5)
+    await reader.run("BEGIN", "DECLARE idle NO SCROLL CURSOR FOR SELECT id FROM t", "FETCH idle")
+    engine = weakref.ref(s.copy_at(5).engine)
+    s.copy_at(5).give_up()
+    await until(lambda: s.copy_at(5) is None)
+    gc.collect()
+    assert engine() is None
+    await s.writer.run("DELETE FROM t WHERE id > 1490")
+    assert await reader.rows("FETCH ALL idle") == [(row,) for row in range(2, 1501)]
 
 
 @pytest.mark.parametrize("node", [2, 5])
-def test_a_commit_that_has_ended_hides_nothing_though_no_other_follows(node: int) -> None:
-    async def scene(s: Stage) -> None:
-        await s.cluster.lead(1, 3)
-        reader = await s.warm_reader(node)
-        await asyncio.sleep(1)  # the cluster's own work after its start has taken its timestamps
-        await s.writer.run(ADD)
-        leader, stuck = s.cluster[3].services.leaders.led[1], PendingCommit(TxnId(1), Timestamp(1), [])
-        stuck.spans = KeySpans([(b"r", b"s")])
-        leader.pending.open(stuck)
-        hidden = reader.start(SCAN)
-        await until(lambda: stuck.is_awaited)
-        leader.pending.close(stuck)
-        assert await hidden == "ok"
-        for _ in range(6):
-            await reader.run(SCAN)
-            await asyncio.sleep(0.11)
-        counts = count_reading_calls(s)
+@given_by(play)
+async def test_a_commit_that_has_ended_hides_nothing_though_no_other_follows(s: Stage, *, node: int) -> None:
+    await s.cluster.lead(1, 3)
+    reader = await s.warm_reader(node)
+    await asyncio.sleep(1)  # the cluster's own work after its start has taken its timestamps
+    await s.writer.run(ADD)
+    leader, stuck = s.cluster[3].services.leaders.led[1], PendingCommit(TxnId(1), Timestamp(1), [])
+    stuck.spans = KeySpans([(b"r", b"s")])
+    leader.pending.open(stuck)
+    hidden = reader.start(SCAN)
+    await until(lambda: stuck.is_awaited)
+    leader.pending.close(stuck)
+    assert await hidden == "ok"
+    for _ in range(6):
         await reader.run(SCAN)
-        assert counts == {("AskSnapshot", node): 1}
+        await asyncio.sleep(0.11)
+    counts = count_reading_calls(s)
+    await reader.run(SCAN)
+    assert counts == {("AskSnapshot", node): 1}
 
-    play(scene)
 
-
-def test_writes_without_values_count_towards_a_catch_up() -> None:
-    async def scene(s: Stage) -> None:
-        await s.writer.run("INSERT INTO t SELECT generate_series(4, 20)")
-        await s.warm_reader(2)
-        mirror = s.copy_at(2)
-        mirror.catch_up()
-        await s.writer.run("DELETE FROM t")
-        mirror.read_notes()
-        assert mirror.behind_bytes >= 20 * WRITE_BYTES
-
-    play(scene, machines=1)
+@given_by(play, machines=1)
+async def test_writes_without_values_count_towards_a_catch_up(s: Stage) -> None:
+    await s.writer.run("INSERT INTO t SELECT generate_series(4, 20)")
+    await s.warm_reader(2)
+    mirror = s.copy_at(2)
+    mirror.catch_up()
+    await s.writer.run("DELETE FROM t")
+    mirror.read_notes()
+    assert mirror.behind_bytes >= 20 * WRITE_BYTES
 
 
 def test_mirrors_that_mostly_follow_writes_stay_closed_for_longer_each_time_until_one_pays() -> None:

@@ -17,6 +17,7 @@ from shardforge.sim.cluster import SimNode, founding_shards
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
 from shardforge.storage.wal.recovery import recover
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 from tests.sim.seeds import assert_noticed
@@ -36,31 +37,27 @@ async def count_at(node: SimNode) -> int:
 
 
 @pytest.mark.parametrize("number", [1, 3], ids=["the controller", "a follower"])
-def test_a_copy_beside_its_original_stops_for_good_and_disturbs_nobody(number: int) -> None:
-    async def scene(cluster: Cluster) -> None:
-        client, node = await cluster.session(number), cluster[number]
-        await client.run(TABLE, "BEGIN", "INSERT INTO t VALUES (1)")
-        twin = node.copy_to("copy")
-        twin.start()
-        await until(lambda: not twin.running)
-        assert f"answers as node {number} at node{number}" in twin.record.superseded
-        await client.run("COMMIT")
-        await cluster.crash(number)
-        twin.start()
-        assert not twin.running
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_copy_beside_its_original_stops_for_good_and_disturbs_nobody(cluster: Cluster, *, number: int) -> None:
+    client, node = await cluster.session(number), cluster[number]
+    await client.run(TABLE, "BEGIN", "INSERT INTO t VALUES (1)")
+    twin = node.copy_to("copy")
+    twin.start()
+    await until(lambda: not twin.running)
+    assert f"answers as node {number} at node{number}" in twin.record.superseded
+    await client.run("COMMIT")
+    await cluster.crash(number)
+    twin.start()
+    assert not twin.running
 
 
-def test_a_copy_stops_if_only_a_witness_reaches_the_original() -> None:
-    async def scene(cluster: Cluster) -> None:
-        twin = cluster[3].copy_to("copy")
-        cluster.world.apart = {frozenset(("node3:5432", "copy:5432")), frozenset(("node3:5432", "node1:5432"))}
-        twin.start()
-        await until(lambda: not twin.running)
-        assert not cluster[3].record.superseded
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_copy_stops_if_only_a_witness_reaches_the_original(cluster: Cluster) -> None:
+    twin = cluster[3].copy_to("copy")
+    cluster.world.apart = {frozenset(("node3:5432", "copy:5432")), frozenset(("node3:5432", "node1:5432"))}
+    twin.start()
+    await until(lambda: not twin.running)
+    assert not cluster[3].record.superseded
 
 
 @pytest.mark.parametrize(("number", "absence"), [(1, "cut off"), (3, "down")])
@@ -133,27 +130,25 @@ def test_a_copy_waits_for_every_voter_beside_it() -> None:
     run_scene(a_partition_between_the_two)
 
 
-def test_the_only_voter_asks_before_it_serves_and_its_old_copy_is_refused() -> None:
-    async def scene(cluster: Cluster) -> None:
-        node = cluster[1]
-        await until(lambda: len(node.host.meta.group.members.learners) == 1)
-        twin = node.copy_to("old")
-        await (await cluster.session(1)).run(TABLE)
-        copied = recover(twin.disk.files, twin.disk.directory.shard(0).wal).index.last_index
-        await until(lambda: cluster[2].host.meta.machine.applied > copied)
-        await node.crash()
-        twin.start()
-        await until(lambda: not twin.running)
-        assert "lacks commits" in twin.record.superseded
-        await node.forget_copy()
-        twin = node.copy_to("new")
-        twin.start()
-        assert await count_at(twin) == 0
-        node.start()
-        await until(lambda: not node.running or node.serves)
-        assert node.record.superseded
-
-    run_scene(scene, nodes=2, shards=founding_shards(2, 1))
+@given_by(run_scene, nodes=2, shards=founding_shards(2, 1))
+async def test_the_only_voter_asks_before_it_serves_and_its_old_copy_is_refused(cluster: Cluster) -> None:
+    node = cluster[1]
+    await until(lambda: len(node.host.meta.group.members.learners) == 1)
+    twin = node.copy_to("old")
+    await (await cluster.session(1)).run(TABLE)
+    copied = recover(twin.disk.files, twin.disk.directory.shard(0).wal).index.last_index
+    await until(lambda: cluster[2].host.meta.machine.applied > copied)
+    await node.crash()
+    twin.start()
+    await until(lambda: not twin.running)
+    assert "lacks commits" in twin.record.superseded
+    await node.forget_copy()
+    twin = node.copy_to("new")
+    twin.start()
+    assert await count_at(twin) == 0
+    node.start()
+    await until(lambda: not node.running or node.serves)
+    assert node.record.superseded
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ from shardforge.server.pgwire.conversation import Conversation
 from shardforge.shard.calls.locks import LockEach, LockRow, Unlock, Withdraw
 from shardforge.shard.leader import locking
 from shardforge.txn.row_locks import RowLocks
+from tests.asynchronous import given_by
 from tests.sim.remote.mutants import noticing
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
@@ -108,48 +109,40 @@ async def rows_that_are_held_take_no_call(cluster: Cluster) -> None:
 RENAME_ALL = "UPDATE parent SET name = reverse(name) WHERE id > 2"
 
 
-def test_rows_that_were_given_back_are_taken_again_together() -> None:
-    async def scene(cluster: Cluster) -> None:
-        near, far = await clients(cluster)
-        await near.run("BEGIN", "SELECT FROM parent FOR KEY SHARE")
-        rename = far.start(RENAME_ALL)
-        await until(lambda: cluster[1].instance.store.coordinator.waits)
-        assert len(await calls(cluster, asyncio.gather(near.run("COMMIT"), rename))) < 5
-        assert rename.result() == "ok"
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_rows_that_were_given_back_are_taken_again_together(cluster: Cluster) -> None:
+    near, far = await clients(cluster)
+    await near.run("BEGIN", "SELECT FROM parent FOR KEY SHARE")
+    rename = far.start(RENAME_ALL)
+    await until(lambda: cluster[1].instance.store.coordinator.waits)
+    assert len(await calls(cluster, asyncio.gather(near.run("COMMIT"), rename))) < 5
+    assert rename.result() == "ok"
 
 
-def test_an_upsert_locks_the_transactions_own_numbered_rows_together() -> None:
-    async def scene(cluster: Cluster) -> None:
-        _, far = await clients(cluster)
-        upsert = "INSERT INTO tag SELECT generate_series(1, 40), 0 ON CONFLICT (name) DO UPDATE SET n = 1"
-        await far.run(upsert)
-        assert await calls(cluster, far.run(upsert)) == [LockEach]
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_an_upsert_locks_the_transactions_own_numbered_rows_together(cluster: Cluster) -> None:
+    _, far = await clients(cluster)
+    upsert = "INSERT INTO tag SELECT generate_series(1, 40), 0 ON CONFLICT (name) DO UPDATE SET n = 1"
+    await far.run(upsert)
+    assert await calls(cluster, far.run(upsert)) == [LockEach]
 
 
-def test_a_rename_takes_no_call_for_streamed_keys_that_it_holds() -> None:
-    async def scene(cluster: Cluster) -> None:
-        _, far = await clients(cluster)
-        cluster[2].instance.store.coordinator.memory.stream_size = 500
-        await far.run(RENAME_ALL)
-        assert await calls(cluster, far.run(RENAME_ALL)) == []
-        assert await far.outcome("UPDATE parent SET name = 'n4' WHERE id + 0 = 3") == "23505"
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_a_rename_takes_no_call_for_streamed_keys_that_it_holds(cluster: Cluster) -> None:
+    _, far = await clients(cluster)
+    cluster[2].instance.store.coordinator.memory.stream_size = 500
+    await far.run(RENAME_ALL)
+    assert await calls(cluster, far.run(RENAME_ALL)) == []
+    assert await far.outcome("UPDATE parent SET name = 'n4' WHERE id + 0 = 3") == "23505"
 
 
-def test_a_rename_under_spans_does_not_ask_for_all_entries_at_each_row() -> None:
-    async def scene(cluster: Cluster) -> None:
-        _, far = await clients(cluster)
-        memory = cluster[2].instance.store.coordinator.memory
-        memory.stream_size, memory._locks_max = 500, 20
-        await far.run("UPDATE parent SET n = 1")
-        assert (await calls(cluster, far.run(RENAME_ALL))).count(LockEach) < 5
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_a_rename_under_spans_does_not_ask_for_all_entries_at_each_row(cluster: Cluster) -> None:
+    _, far = await clients(cluster)
+    memory = cluster[2].instance.store.coordinator.memory
+    memory.stream_size, memory._locks_max = 500, 20
+    await far.run("UPDATE parent SET n = 1")
+    assert (await calls(cluster, far.run(RENAME_ALL))).count(LockEach) < 5
 
 
 async def a_series_makes_two_calls_at_most(cluster: Cluster) -> None:
