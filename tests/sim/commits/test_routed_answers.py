@@ -14,7 +14,7 @@ from shardforge.errors import DatabaseError
 from shardforge.shard.calls.lone_changes import ChangeMade, QueryRows
 from shardforge.shard.transport import wire
 from shardforge.sim.network import Parcel
-from tests.sim.commit_scenes import SNAPSHOT, Stage, play
+from tests.sim.commit_scenes import SNAPSHOT, Stage, moment, play
 
 VALUES = {
     "bool": "t",
@@ -202,6 +202,7 @@ async def counters(c: Comparison) -> None:
 def test_a_routed_statement_answers_as_an_ordinary_one(part: Any) -> None:
     async def scene(stage: Stage) -> None:
         await stage.other.run("BEGIN", *TABLES, "COMMIT")
+        await moment()  # the leader declines until the intents are resolved
         await part(Comparison(stage))
 
     play(scene)
