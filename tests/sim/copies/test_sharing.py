@@ -66,10 +66,11 @@ def test_a_machine_asks_once_for_all_its_busy_processes(leader: int) -> None:
         clients = [await s.warm_reader(node) for node in (2, 5, 8) for _ in range(6)]
         await together(clients, *5 * (SCAN, BY_KEY))
         counts = count_reading_calls(s)
-        await asyncio.gather(
-            s.writer.run(*20 * ["UPDATE t SET n = n + 1 WHERE id = 300"]), together(clients, *40 * (SCAN,))
-        )
+        writes = s.writer.start(*20 * ["UPDATE t SET n = n + 1 WHERE id = 300"])
+        reads = [client.start(*40 * (SCAN,)) for client in clients]
+        await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)  # the last busy process asks by itself
         assert {sender for kind, sender in counts if kind != "Allocate"} == {2}
+        assert set(await asyncio.gather(writes, *reads)) == {"ok"}
         assert counts.total() < len(clients) * 40 / 5
 
     async def with_a_row_apart(s: Stage) -> None:
