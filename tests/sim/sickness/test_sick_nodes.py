@@ -53,7 +53,7 @@ def play_one(ailment: str, sick: int) -> None:
         await spread(cluster)
         wrong = await judge_one(cluster.world, cluster.nodes, cluster[sick], ailment, 0.2)
         assert not wrong, "; ".join(wrong)
-        assert sick_at(cluster, 3) == {sick: CAUSES[ailment]}, "the diagnosis is wrong"
+        assert sick_at(cluster, 3) == {sick: CAUSES[ailment]}
         events = [one["event"] for one in cluster[cluster.controller].controller.events]
         assert any(event.startswith(f"node {sick} is sick ({CAUSES[ailment]}): ") for event in events)
 
@@ -217,8 +217,8 @@ UNMEASURED = (SickWatch.end_round, "self._allow_for_distances(weights)", "return
 """The rules of release 0.4.0."""
 MUTANTS = {
     **{f"no vitals: {one}": (UNMEASURED, partial(play_one, one, 2), "no progress") for one in CAUSES if one != "lossy"},
-    # A lossy node may lose its shards in elections by luck, or be excluded as if its links were cut.
-    "no vitals: lossy": (UNMEASURED, partial(play_one, "lossy", 2), "the sick node is ready|diagnosis is wrong"),
+    # A lossy node may lose its shards in elections, by luck.
+    "no vitals: lossy": (UNMEASURED, partial(play_one, "lossy", 2), "the sick node is ready"),
     "no vitals: all are far": (UNMEASURED, partial(play_all, "far"), "no progress"),
     "a sick node keeps its shards": (
         (LinkWatch._hand_over, "not in set_aside:", "not in self.verdict.excluded:"),
