@@ -49,6 +49,8 @@ STANDBY_TICKS: Final = 2
 """After this many ticks without a lease, new clients get stale reads."""
 CUT_OFF_TICKS: Final = 14
 """After this many ticks, the sessions end, so that their clients turn to another node."""
+FAILOVER_ROUND_TRIPS: Final = 50
+"""Far nodes wait this many round trips longer. Their votes often split, and each further election takes longer."""
 
 log = logging.getLogger("shardforge.node")
 
@@ -231,12 +233,17 @@ class Lifecycle:
             ticks = 0 if membership.held() else ticks + 1
             if not ticks:
                 await self.stale_reads.end_standby()
-            elif ticks >= CUT_OFF_TICKS:
+            elif ticks >= self._cut_off_ticks():
                 return "this node cannot reach a majority of the cluster"
             elif ticks >= STANDBY_TICKS:
                 self.stale_reads.stand_by()
             await asyncio.wait([membership.ended], timeout=TICK_SECONDS)
         return "the other nodes took this one for lost"
+
+    def _cut_off_ticks(self) -> float:
+        """Only nodes that still answer count for the round trip, so an isolated node does not wait longer."""
+        round_trip_ms = self._host.surroundings.round_trip_ticks * self._host.timing.tick_ms
+        return CUT_OFF_TICKS + FAILOVER_ROUND_TRIPS * round_trip_ms / 1000 / TICK_SECONDS
 
     async def _end(self, why: str) -> None:
         """Return when the incarnation has ended, which it does though the caller be cancelled."""

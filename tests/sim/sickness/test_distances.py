@@ -42,6 +42,18 @@ def test_far_nodes_keep_their_leases_awake_and_asleep_and_survive_the_controller
     run_scene(scene)
 
 
+def test_far_nodes_keep_their_sessions_through_a_long_election_unless_they_are_isolated() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await move_apart(cluster, 0.2)
+        instances = [node.instance for node in cluster.nodes[1:]]
+        cluster.cut(1)
+        cluster.hold("raft", count=None)
+        await asyncio.sleep(13)
+        assert [node.instance for node in cluster.nodes] == [None, *instances]
+
+    run_scene(scene, shards=1)
+
+
 async def a_long_lease_runs_out(cluster: Cluster, *, shard: int, restart: bool) -> None:
     """The links become quick, so the leader gets a whole long promise, and the others could elect at once."""
     await move_apart(cluster, 0.35)
