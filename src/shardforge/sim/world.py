@@ -84,6 +84,8 @@ class World:
         """The further seconds that each message to or from a node takes."""
         self.losses: dict[NodeId, float] = {}
         """The share of packets that the links of a node lose. No message is lost by that, but each may be late."""
+        self.stall_seconds_max = float("inf")
+        """The longest wait behind a packet that is lost again and again."""
         self.broken: dict[NodeId, int] = {}
         """Nodes whose disks refuse every change, and with which errno. ENOSPC refuses only what takes room."""
         self.failing: dict[NodeId, Fails] = {}
@@ -122,7 +124,7 @@ class World:
         if until <= now:
             until = now
             while self.random.random() < loss:
-                until, pause = until + pause, 2 * pause
+                until, pause = min(until + pause, now + self.stall_seconds_max), 2 * pause
             self._stalled_until[sender, receiver] = until
         return until - now
 

@@ -51,6 +51,7 @@ async def spread(cluster: Cluster) -> None:
 def play_one(ailment: str, sick: int) -> None:
     async def scene(cluster: Cluster) -> None:
         await spread(cluster)
+        cluster.world.stall_seconds_max = 0.6  # a stall of seconds is a cut, for which the node is excluded
         wrong = await judge_one(cluster.world, cluster.nodes, cluster[sick], ailment, 0.2)
         assert not wrong, "; ".join(wrong)
         assert sick_at(cluster, 3) == {sick: CAUSES[ailment]}
