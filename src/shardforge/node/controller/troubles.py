@@ -29,9 +29,10 @@ class Troubles(NamedTuple):
         return Sight(sight.alive - hung, sight.silent | hung, sight.down | hung)
 
     def news_since(self, before: Troubles) -> list[str]:
-        """What has begun or ended, in words."""
+        """What has begun, changed or ended, in words."""
         news = in_words({link: cut for link, cut in self.links.items() if cut and not before.links.get(link)})
         if before.links and not self.links:
             news.append("no link between running nodes is cut any more")
-        news += [f"node {node} {one.verdict}" for node, one in self.sick.items() if node not in before.sick]
+        causes = {node: one.cause for node, one in before.sick.items()}  # at first, loss may look like distance
+        news += [f"node {node} {one.verdict}" for node, one in self.sick.items() if one.cause != causes.get(node)]
         return news + [f"node {node} is not sick any more" for node in before.sick if node not in self.sick]
