@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.backup import state
 from shardforge.backup.merging import merge, remove_superseded
-from shardforge.backup.standby import applying, follower, troubles
+from shardforge.backup.standby import applying, troubles
 from shardforge.backup.standby.record import ask_promotion, read_record
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.sim.clients import rows_of
@@ -88,7 +88,8 @@ def test_a_failure_that_lasts_is_told_and_ends_a_promotion(error: Exception) -> 
         await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
         await pair.run("INSERT INTO t VALUES (2)")
         get, told = pair.archive.place.get, str(error.args[0])
-        with patch.object(applying, "write_definitions", side_effect=error), patch.object(follower.log, "exception"):
+        planted = patch("shardforge.sim.run._tells_of_fault", lambda record: record.exc_info[1] is error)
+        with patch.object(applying, "write_definitions", side_effect=error), planted:
             await pair.back_up()
             await pair.until(lambda record: told in record.error)
             with patch.object(pair.archive.place, "get", wraps=get) as fetched:
