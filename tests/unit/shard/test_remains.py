@@ -211,7 +211,8 @@ async def test_clients_are_told_which_rows_lack_lost_commits(tmp_path: Path) -> 
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
         for number in range(9):
             await run(session, f"INSERT INTO t VALUES ({number}, 'text {number}')")
-        shutil.copytree(tmp_path / "live", tmp_path / "data")
+        # A thread may rename the draft of the cluster key meanwhile.
+        shutil.copytree(tmp_path / "live", tmp_path / "data", ignore=shutil.ignore_patterns("*.draft"))
     flip_text(tmp_path / "data", b"text 5")
     again = replace(live, cluster=replace(live.cluster, data_directory=str(tmp_path / "data")))
     async with running_node(again) as node:

@@ -241,7 +241,8 @@ async def test_the_next_start_ends_what_a_crash_left_half_done(
         task = asyncio.create_task(copied(session, COMMAND, "".join(LINES)))
         await reached.wait()
         assert left(node)
-        shutil.copytree(tmp_path / "data", tmp_path / "crashed")  # what a crash at this moment leaves
+        # A crash at this moment leaves this. A thread may rename the draft of the cluster key meanwhile.
+        shutil.copytree(tmp_path / "data", tmp_path / "crashed", ignore=shutil.ignore_patterns("*.draft"))
         going_on.set()
         assert await task == "COPY 600"
     config = replace(config, cluster=replace(config.cluster, data_directory=str(tmp_path / "crashed")))
