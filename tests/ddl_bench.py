@@ -42,7 +42,9 @@ class Evaluation:
     @property
     def catalog(self) -> CatalogFunctions:
         bench = self.bench
-        return CatalogFunctions(bench.catalog, bench.search_path, self, (bench.store.sequences, bench.sequences))
+        return CatalogFunctions(
+            bench.catalog, bench.search_path, self.settings, (bench.store.sequences, bench.sequences)
+        )
 
 
 class Bench:

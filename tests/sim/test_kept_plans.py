@@ -38,6 +38,7 @@ CREATE FUNCTION f(bigint) RETURNS bigint LANGUAGE sql AS 'SELECT $1 + sum(n) FRO
 CREATE FUNCTION g() RETURNS text LANGUAGE plpgsql AS 'DECLARE r t; BEGIN SELECT * INTO r FROM t; RETURN r; END'
 CREATE FUNCTION twice() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n := 2 * NEW.n; RETURN NEW; END'
 CREATE TYPE pair AS (a int, b mood)
+CREATE TYPE pointer AS (relation regclass)
 CREATE TABLE w AS SELECT ROW(1, 'sad')::pair p
 CREATE FUNCTION h(n int) RETURNS text LANGUAGE plpgsql AS 'DECLARE s small := n + 3; BEGIN RETURN f(n); END'
 CREATE FUNCTION k() RETURNS text LANGUAGE plpgsql AS 'DECLARE y shape.y%TYPE := 1.5; BEGIN RETURN y; END'
@@ -104,7 +105,7 @@ SELECT p, to_json(p), (p).* FROM w
 SELECT - 'abc'::text
 SELECT * FROM t WHERE n IN (&) OR id = ANY (ARRAY[&])
 SELECT f(#), g()
-SELECT '{shape}'::regclass[]::text, $$not lifted$$
+SELECT '{(shape)}'::pointer[]::text, $$not lifted$$
 SELECT '{"(1,2)"}'::shape[], '2020-01-0#'::timestamptz
 SELECT json_populate_record(NULL::shape, '{"y": #}')
 INSERT INTO t (id, n) VALUES (9, #) RETURNING *
@@ -228,7 +229,7 @@ MUTANTS = {
     "input functions are not recorded": (
         (_recorded, "CatalogFunctions(recording,", "CatalogFunctions(catalog,"),
         "RENAME TO former",
-        "regclass",
+        "pointer",
     ),
 }
 

@@ -29,7 +29,7 @@ from shardforge.sql.bind.tree import (
     WindowCall,
 )
 from shardforge.sql.catalog.collations import order_of
-from shardforge.sql.catalog.descriptors import Routine, fields_of
+from shardforge.sql.catalog.descriptors import Routine, Schema, fields_of
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import char_position
@@ -81,6 +81,17 @@ class Shared:
         """Note the domain that tells a parameter's type, if `value` is one whose type nothing has told before."""
         if domain and isinstance(value, Param) and value.type == oids.UNKNOWN:
             self.env.parameter_domains[value.index] = domain
+
+    def use_schema(self, name: Sequence[str]) -> Schema | None:
+        """Note that a qualified name needs USAGE on its schema, and return that. Stored text needs none."""
+        catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
+        if len(name) < 2 or name[-2] in ("", "pg_catalog") or self.silent or catalog is None:
+            return None
+        schema = catalog.schema_by_name(name[-2])
+        if schema is None or (schema.temporary_session and schema.name in self.session_path):
+            return None
+        self.env.needs.schema(schema.id)
+        return schema
 
     def new_column(self) -> ColumnId:
         """A column id of this statement's own."""

@@ -113,6 +113,7 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
             return int(domain[1]), name
     oid = 0 if catalog is None else catalog.user_type(schema, name, shared.env.search_path)
     if oid:
+        shared.use_schema(names)
         return oid, name
     if schema is not None and catalog is not None and catalog.schema_by_name(schema) is None:
         raise shared.error(f'schema "{schema}" does not exist', "3F000", location)

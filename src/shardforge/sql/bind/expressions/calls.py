@@ -95,6 +95,7 @@ def find_function(
 ) -> FunctionCandidate:
     """The function for these types. Raises 42883 or 42725."""
     _check_schema(scope, name, location)
+    scope.shared.use_schema(name)
     found = resolve(scope, name, types, arguments.names, expand=not arguments.variadic)
     if not arguments.names and _gives_way(found):
         found = range_constructor(scope, name, types, expand=not arguments.variadic) or found

@@ -62,6 +62,7 @@ from shardforge.sql.types.registry import (
     output_function,
     type_by_oid,
 )
+from shardforge.sql.types.values import Array
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 
@@ -103,6 +104,10 @@ def _literal(shared: Shared, const: Const, target: int, typmod: int, location: i
     try:
         if target in REG_TYPES:
             value = lookup_reg_literal(shared, target, const.value)
+        elif (element := element_of(target)) in REG_TYPES:
+            names = input_function(array_type_of(oids.TEXT), shared.env.settings, -1)(const.value)
+            found = (None if name is None else lookup_reg_literal(shared, element, name) for name in names.elements)
+            value = Array(found, names.dims, names.lower)
         else:
             value = input_function(target, shared.env.settings, typmod)(const.value)
         if shared.env.names is not None:

@@ -20,7 +20,9 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.named_objects import Collation, NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.typenames import catalog_row_type
+from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.types import oids
 from shardforge.sql.types.integers import written_oid
@@ -60,6 +62,18 @@ def _dotted(parts: list[str]) -> str:
     return abridged(sliced.enclosed("", parts, ".", ""))
 
 
+def require_usage(shared: Shared, parts: Sequence[str]) -> None:
+    """Raises: 42501 unless the current user may use the schema that a name begins with.
+
+    The need is noted too, because other roles may run the plan.
+    """
+    schema = shared.use_schema(parts)
+    if schema is not None and shared.env.settings is not SESSIONLESS:
+        access = access_of(shared.catalog, shared.env.settings.acting_role(shared.catalog))
+        if access is not None:
+            access.require(schema, "U")
+
+
 def _relation(shared: Shared, text: str) -> int:
     parts = split_name(text)
     if len(parts) == 3:
@@ -68,6 +82,7 @@ def _relation(shared: Shared, text: str) -> int:
         parts = parts[1:]
     if len(parts) > 3:
         raise QueryError(f"improper relation name (too many dotted names): {_dotted(parts)}", "42601")
+    require_usage(shared, parts)
     schema = parts[0] if len(parts) == 2 else None
     found = shared.catalog.relation(schema, parts[-1], shared.env.search_path)
     if found is not None:
@@ -82,6 +97,8 @@ def _type(shared: Shared, text: str) -> int:
     from shardforge.sql.bind.typenames import written_type
 
     node = parse_type_name(text)
+    names = [part["String"]["sval"] for part in node["names"]]
+    require_usage(shared, names)
     shared.silent += 1
     try:
         found = written_type(shared, node)
@@ -90,7 +107,6 @@ def _type(shared: Shared, text: str) -> int:
         if error.sqlstate != "42704" or shared.catalog is None:
             raise
         # The row type of a catalog table has a name and an oid, though no value can be cast to it.
-        names = [part["String"]["sval"] for part in node["names"]]
         oid = catalog_row_type(shared.catalog, names, shared.env.search_path, array="arrayBounds" in node)
         if not oid:
             raise
@@ -105,6 +121,7 @@ def _functions(shared: Shared, parts: list[str]) -> list[pgdata.ProcRow]:
     path = [parts[-2]] if len(parts) > 1 else ["pg_catalog", *shared.env.search_path]
     if len(parts) > 1:
         _check_schema(shared, parts[-2])
+        require_usage(shared, parts)
     for entry in path:
         if entry == "pg_catalog" or catalog is None:
             found = list(pgdata.procs_named(parts[-1]))
@@ -164,9 +181,10 @@ def _check_schema(shared: Shared, name: str) -> None:
         raise QueryError(f'schema "{name}" does not exist', "3F000")
 
 
-def _operators(text: str) -> Sequence[pgdata.OperatorRow]:
+def _operators(shared: Shared, text: str) -> Sequence[pgdata.OperatorRow]:
     """The operators that a name may mean. All are in pg_catalog."""
     schema, _, name = abridged(text.strip(BLANKS)).rpartition(".")
+    require_usage(shared, (schema, name))
     return pgdata.operators_named(name) if schema in ("", "pg_catalog") else ()
 
 
@@ -174,7 +192,7 @@ def _operator(shared: Shared, text: str) -> int:
     schema = abridged(text).rpartition(".")[0]
     if schema:
         _check_schema(shared, schema)
-    found = _operators(text)
+    found = _operators(shared, text)
     if not found:
         raise QueryError(f"operator does not exist: {abridged(text)}", "42883")
     if len(found) > 1:
@@ -186,7 +204,7 @@ def _operator_with_types(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     operands = sliced.split(rest[: len(rest) - rest.endswith(")")], ",")
     wanted = frozen(0 if part.strip(BLANKS)[:5].lower() == "none" else _type(shared, part) for part in operands)
-    for row in _operators(name):
+    for row in _operators(shared, name):
         if (row.oprleft, row.oprright) == wanted:
             return row.oid
     raise QueryError(f"operator does not exist: {abridged(text)}", "42883")
@@ -218,7 +236,9 @@ def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Sha
     def look_up(shared: Shared, text: str) -> int:
         if shared.silent or shared.catalog is None:
             return own(abridged(text.strip(BLANKS)))
-        return object_named(shared.catalog, kind, split_name(text), shared.env.search_path).id
+        parts = split_name(text)
+        require_usage(shared, parts)
+        return object_named(shared.catalog, kind, parts, shared.env.search_path).id
 
     return look_up
 

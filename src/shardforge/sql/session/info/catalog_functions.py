@@ -14,9 +14,8 @@ from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, abridged
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dml.view_columns import writable_events
-from shardforge.sql.bind.environment import BindEnvironment, BindSettings
-from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal, split_name
-from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.environment import BindSettings
+from shardforge.sql.bind.expressions.regtypes import require_usage, split_name
 from shardforge.sql.catalog.descriptors import (
     DOMAIN_OIDS,
     Enum,
@@ -83,7 +82,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         settings: BindSettings,
         sequences: tuple[SequenceStore, SequenceState] | None = None,
     ) -> None:
-        super().__init__(snapshot, search_path)
+        super().__init__(snapshot, search_path, settings)
         self.access: Access | None = None
         """The limits of the current user; None: there are none."""
         self._reader = Reader(snapshot, search_path, settings)
@@ -109,6 +108,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             return written
         node = parse_type_name(text)
         names = [part["String"]["sval"] for part in node["names"]]
+        require_usage(self._binding(), names)
         found = type_named(names[-1]) if len(names) == 1 or names[0] == "pg_catalog" else None
         if found is None:
             schema = names[0] if len(names) == 2 else None
@@ -232,11 +232,6 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             return "-"
         role = self.snapshot.role_by_id(oid)
         return str(oid) if role is None else quote_identifier(role.name)
-
-    def _written(self, target: int, text: str) -> int:
-        """The oid that a literal of a reg* type means."""
-        environment = BindEnvironment(catalog=self.snapshot, search_path=self.search_path)
-        return lookup_reg_literal(Shared(environment), target, text)
 
     def regproc_in(self, text: str) -> int:
         """The oid of the only function with a name. Raises: 42883, 42725, 3F000."""

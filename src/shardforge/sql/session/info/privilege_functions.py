@@ -5,18 +5,15 @@ Source: PostgreSQL 15, src/backend/utils/adt/acl.c (has_table_privilege_name_nam
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Final, Protocol
 
 from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.sql import pgdata
-from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
 from shardforge.sql.bind.query.from_items import TABLE_OID
 from shardforge.sql.bind.rights import FOR_SUPERUSERS
-from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.grants import MAINTAIN, spelled_out
@@ -28,7 +25,6 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import administers, may_become, memberships
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
-from shardforge.sql.types import oids
 
 Wanted = set[tuple[str, bool]]
 """(letter, with grant option) of each right of which one is enough."""
@@ -88,9 +84,9 @@ class NameLookup(Protocol):
     """Finds the objects that names mean under a search path."""
 
     snapshot: CatalogSnapshot
-    search_path: Sequence[str]
 
     def regclass_in(self, text: str) -> int: ...
+    def regprocedure_in(self, text: str) -> int: ...
     def regtype_in(self, text: str) -> int: ...
     def regnamespace_in(self, text: str) -> int: ...
 
@@ -198,10 +194,7 @@ def _object(known: NameLookup, kind: str, given: str | int) -> Securable | Virtu
     if kind == "type":
         oid = known.regtype_in(given) if isinstance(given, str) else given
         return catalog.type_by_id(oid) or True
-    if isinstance(given, str):
-        environment = BindEnvironment(catalog=catalog, search_path=known.search_path)
-        given = lookup_reg_literal(Shared(environment), oids.REGPROCEDURE, given)
-    oid = int(given)
+    oid = known.regprocedure_in(given) if isinstance(given, str) else given
     routine = catalog.routines.get(oid)
     return pgdata.proc_by_oid(oid) if routine is None else routine.routine
 

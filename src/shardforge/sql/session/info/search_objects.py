@@ -8,30 +8,35 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.expressions.regtypes import split_name
-from shardforge.sql.catalog.named_objects import Collation, Kind, NamedObject, SearchConfiguration, SearchDictionary
+from shardforge.sql.bind.environment import BindEnvironment, BindSettings
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal, split_name
+from shardforge.sql.bind.scope import Shared
+from shardforge.sql.catalog.named_objects import Kind, NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import is_visible, object_by_id, object_name, object_named
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.textsearch.dictionaries import Definition, Dictionary, dictionaries, dictionary
 from shardforge.sql.functions.textsearch.words import Configuration
-from shardforge.sql.types.integers import written_oid
+from shardforge.sql.types import oids
 
 
 class SearchObjects:
     """Answers from one snapshot, under one search path."""
 
-    def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str]) -> None:
+    def __init__(self, snapshot: CatalogSnapshot, search_path: Sequence[str], settings: BindSettings) -> None:
         self.snapshot = snapshot
         self.search_path = search_path
+        self._settings = settings
         self._configurations: dict[int, Configuration] = {}
 
     # ---- names and oids --------------------------------------------------------------------------
 
-    def _named(self, kind: type[Kind], text: str) -> int:
-        if (written := written_oid(text)) is not None:
-            return written
-        return object_named(self.snapshot, kind, split_name(text), self.search_path).id
+    def _binding(self) -> Shared:
+        return Shared(BindEnvironment(self.snapshot, self.search_path, self._settings))
+
+    def _written(self, target: int, text: str) -> int:
+        """The oid that a literal of a reg* type means. Raises: 42501 for a schema that the user may not use."""
+        return lookup_reg_literal(self._binding(), target, text)
 
     def _shown(self, oid: int) -> str:
         found = object_by_id(self.snapshot, oid)
@@ -41,7 +46,7 @@ class SearchObjects:
 
     def regconfig_in(self, text: str) -> int:
         """The oid of a configuration. Raises: 42704, 3F000, 42602."""
-        return self._named(SearchConfiguration, text)
+        return self._written(oids.REGCONFIG, text)
 
     def regconfig_out(self, oid: int) -> str:
         """The configuration's name as SQL."""
@@ -49,7 +54,7 @@ class SearchObjects:
 
     def regdictionary_in(self, text: str) -> int:
         """The oid of a dictionary. Raises: 42704, 3F000, 42602."""
-        return self._named(SearchDictionary, text)
+        return self._written(oids.REGDICTIONARY, text)
 
     def regdictionary_out(self, oid: int) -> str:
         """The dictionary's name as SQL."""
@@ -57,7 +62,7 @@ class SearchObjects:
 
     def regcollation_in(self, text: str) -> int:
         """The oid of a collation. Raises: 42704, 3F000, 42602."""
-        return self._named(Collation, text)
+        return self._written(oids.REGCOLLATION, text)
 
     def regcollation_out(self, oid: int) -> str:
         """The collation's name as SQL."""

@@ -209,7 +209,7 @@ def _recorded(
     """Call `make` with a recording of the catalog and with the search path."""
     settings = session.settings
     recording = RecordingCatalog(catalog, names.scope)
-    # The input functions of some types ask the settings for the catalog, as for '{t}'::regclass[].
+    # The input functions of some types ask the settings for the catalog, as for an array of rows with a regclass.
     functions = CatalogFunctions(recording, names.path, settings)
     functions.access = names.access
     usual, settings.catalog_now = settings.catalog_now, lambda: functions
