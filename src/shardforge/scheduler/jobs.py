@@ -28,8 +28,10 @@ from shardforge.telemetry.jobs import JobStatus
 
 FAILING_SECONDS: Final = 60.0
 """A job keeps failing once all its rounds have failed for this long. An election or a restart takes less."""
+RECOVERY_SECONDS: Final = 20.0
+"""A sound round may last for days. So a job has also recovered once its next failure is overdue by this much."""
 FORGET_SECONDS: Final = 600.0
-"""Failures stop counting when no other follows for this long, because a sound round may last for days."""
+"""A failure that comes this long after the last one begins a new streak."""
 LOG_SECONDS: Final = 60.0
 """A job logs the same error once in this time."""
 _EXPECTED: Final = (DatabaseError, OSError, asyncio.CancelledError)
@@ -79,6 +81,12 @@ class _Streak(NamedTuple):
     first: float
     last: float
     pause: float
+    lasted: float
+    """The length of the round that has failed last. The next one may take twice as long to fail."""
+
+    def is_failing(self, now: float) -> bool:
+        due = self.last + self.pause + 2 * self.lasted
+        return self.last - self.first >= FAILING_SECONDS and now < due + RECOVERY_SECONDS
 
 
 class Runner:
@@ -97,7 +105,7 @@ class Runner:
     def statuses(self) -> list[JobStatus]:
         """All jobs that this node has started, by name."""
         self._forget_old_failures()
-        failing = {name for (name, _), streak in self._streaks.items() if streak.last - streak.first >= FAILING_SECONDS}
+        failing = {name for (name, _), streak in self._streaks.items() if streak.is_failing(self._now())}
         return [replace(status, failing=name in failing) for name, status in sorted(self._statuses.items())]
 
     async def _run(self, job: Job) -> None:
@@ -138,8 +146,9 @@ class Runner:
     def _note_failure(self, job: Job, error: BaseException) -> None:
         self._forget_old_failures()
         now, status, (shortest, longest) = self._now(), self._statuses[job.name], job.backoff
-        first, _, pause = self._streaks.get((job.name, job.subject), _Streak(now, now, 0.0))
-        self._streaks[job.name, job.subject] = _Streak(first, now, min(max(2 * pause, shortest), longest))
+        first, last, pause, _ = self._streaks.get((job.name, job.subject), _Streak(now, now, 0.0, 0.0))
+        lasted = max(0.0, now - last - pause)
+        self._streaks[job.name, job.subject] = _Streak(first, now, min(max(2 * pause, shortest), longest), lasted)
         level, text = _described(error)
         if text != status.error or now - self._logged_at.get(job.name, -inf) >= LOG_SECONDS:
             self._logged_at[job.name] = now

@@ -3,12 +3,16 @@
 import asyncio
 from unittest.mock import AsyncMock
 
+import pytest
 from rich.console import Console
 
 from shardforge.cli import cluster_tables
 from shardforge.cluster.status import for_anybody
 from shardforge.errors import StorageError
 from shardforge.scheduler import jobs
+from shardforge.scheduler.waiting import Tasks
+from shardforge.sim.run import play
+from shardforge.sim.world import SimClock, World
 from tests.sim.scenes import Cluster, run_scene
 
 
@@ -33,3 +37,22 @@ def test_a_job_that_keeps_failing_shows_until_it_succeeds(monkeypatch, caplog, c
 
     monkeypatch.setattr(jobs, "FAILING_SECONDS", 2.5)
     run_scene(scene, shards=1)
+
+
+@pytest.mark.parametrize(("seconds", "rounds", "recovered_at"), [(0, 10, 110), (40, 3, 250)])
+def test_a_job_has_recovered_when_a_round_outlasts_the_failed_ones(seconds, rounds, recovered_at):
+    lengths = iter([seconds] * rounds)
+
+    async def work() -> None:
+        await asyncio.sleep(next(lengths, 3600))
+        raise StorageError("planted")
+
+    async def scene() -> None:
+        runner = jobs.Runner(SimClock(World(0), 1, 1.0, 0))
+        runner.start(jobs.Job("long", jobs.Lifetime.PROCESS, work, None), Tasks())
+        await asyncio.sleep(recovered_at - 30)
+        assert runner.statuses()[0].failing
+        await asyncio.sleep(30)
+        assert not runner.statuses()[0].failing
+
+    assert play(0, scene) == []
