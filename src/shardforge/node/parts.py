@@ -34,8 +34,10 @@ from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.server.sessions import Sessions
+from shardforge.shard.host.host import Host
 from shardforge.shard.services import ShardServices
 from shardforge.shard.sharing.machine import NAME_BITS, Machine
+from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
 from shardforge.storage.layout import NodeIdentity
@@ -61,7 +63,7 @@ class Parts:
         jobs: Runner,
         environment: Environment,
     ) -> None:
-        """Open the replicas, which is their recovery. Raises DatabaseError."""
+        """Open the replicas, which is their recovery. Raises DatabaseError, with all of them closed."""
         self._identity = identity
         self._local = local
         self._address = address
@@ -69,11 +71,16 @@ class Parts:
         self._environment = environment
         self._taking_over: asyncio.Task[None] | None = None
         self._is_killed = False
-        self._open_replicas(jobs)
-        self._make_member()
-        self._answer_operators()
+        self.host, mirroring = self._open_replicas(jobs)
+        try:
+            self._make_services(mirroring)
+            self._make_member()
+            self._answer_operators()
+        except BaseException:
+            self.host.close_unstarted()
+            raise
 
-    def _open_replicas(self, jobs: Runner) -> None:
+    def _open_replicas(self, jobs: Runner) -> tuple[Host, Mirroring | None]:
         local, environment, config = self._local, self._environment, self._sessions.config
         directory, network, blocking, clock = local.directory, local.network, local.blocking, environment.clock
         memory = mirroring = None
@@ -81,7 +88,7 @@ class Parts:
             machine = Machine(local.id, environment.siblings.memory, environment.random.getrandbits(NAME_BITS))
             memory = engine_memory(config)
             mirroring = mirroring_on_disk(directory, config, memory, machine)
-        self.host = host = open_host(
+        host = open_host(
             directory,
             config,
             clock,
@@ -97,6 +104,11 @@ class Parts:
             jobs,
             environment.engines,
         )
+        return host, mirroring
+
+    def _make_services(self, mirroring: Mirroring | None) -> None:
+        host, local, environment, config = self.host, self._local, self._environment, self._sessions.config
+        directory, network, blocking, clock = local.directory, local.network, local.blocking, environment.clock
         if environment.open_mirrors is not None:
             mirroring = environment.open_mirrors(host)
         retention_us = round(config.storage.gc_retention_sec * 1e6)

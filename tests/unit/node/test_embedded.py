@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from decimal import Decimal
 from pathlib import Path
+from unittest.mock import patch
 from uuid import UUID
 
 import pyarrow as pa
@@ -12,7 +13,7 @@ import pytest
 
 import shardforge
 from shardforge.client import Client
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, StorageError
 from shardforge.telemetry.counters import COMPILED
 
 
@@ -95,6 +96,19 @@ def test_a_query_gives_a_frame_of_polars(database: Client) -> None:
     assert frame["key"].to_list() == [str(UUID(int=1)), str(UUID(int=2))]
     database.execute("CREATE TABLE of_polars (LIKE sale)")
     assert database.load("of_polars", frame) == 2
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    "step", ["shard.host.host.Host._look_whether_kept", "node.parts.Parts._make_member", "node.parts.Parts.start"]
+)
+def test_a_failed_start_closes_the_replicas_and_the_next_one_succeeds(tmp_path: Path, step: str) -> None:
+    with patch(f"shardforge.{step}", side_effect=StorageError("planted")), pytest.raises(StorageError) as failed:
+        shardforge.connect(tmp_path)
+    assert not [one for one in Path("/proc/self/fd").glob("*") if tmp_path / "shards" in one.resolve().parents]
+    with shardforge.connect(tmp_path) as second:
+        assert second.execute("SELECT 1").rows == [(1,)]
+    assert failed.match("planted")  # until now, its traceback has kept the replicas from the collector
 
 
 def test_a_directory_keeps_its_data(tmp_path: Path) -> None:

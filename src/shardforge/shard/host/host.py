@@ -188,9 +188,15 @@ class Host:
     def open(self, shards: Iterable[ShardDescriptor]) -> None:
         """Open replicas without starting them. This blocks.
 
-        Raises DamageError if nothing can be saved of a shard that no other node has.
+        Raises DamageError if nothing can be saved of a shard that no other node has. Any error closes the host.
         """
-        shards = list(shards)
+        try:
+            self._open(list(shards))
+        except BaseException:
+            self.close_unstarted()
+            raise
+
+    def _open(self, shards: list[ShardDescriptor]) -> None:
         self._warn_of_files(len(self._replicas) + len(shards))  # first: there may be too few to open them
         for descriptor in shards:
             files, lone = self._files_of(descriptor), descriptor.voters == (self.node,)
@@ -244,7 +250,7 @@ class Host:
         if self._closing:
             raise ConsensusError("the node is stopping", "57P03")
         shards = list(shards)
-        self.open(shards)
+        self._open(shards)
         if not self._started:
             return  # a node that has just joined may be given some before `start`, which starts them all
         for descriptor in shards:
@@ -526,6 +532,13 @@ class Host:
         await self._tasks.stop()
         for replica in (*self.replicas, *self._dropping):
             await replica.close()
+
+    def close_unstarted(self) -> None:
+        """Close the files of a host that will never start, so that this process can open them again. This blocks."""
+        self.kill()
+        for replica in self.replicas:
+            replica.machine.close_log()
+            replica.machine.engine.close()
 
     def kill(self) -> None:
         """Stop at once, as a crash would. Tests and the simulator use this."""

@@ -11,15 +11,18 @@ import asyncio
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeAlias
 
 from shardforge import limits
+from shardforge.errors import StorageError
 from shardforge.ids import Bounds, NodeId, ShardId
 from shardforge.raft.messages import Entry, EntryKind
 from shardforge.scheduler.yielding import on_thread, run_preemptible
 from shardforge.shard.disk.files import ShardFiles
 from shardforge.shard.disk.full_disk import Room
+from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.proposals import Proposals
@@ -421,13 +424,20 @@ class StateMachine:
         self.engine.flush()
         self.files.record(self.descriptor, tuple(NodeId(node) for node in sorted(replicas)))
 
+    def close_log(self) -> None:
+        """Close the log. A new shard's is synced first, because the engine's close may store its first state."""
+        if self.log.last_index == FIRST:
+            with suppress(StorageError):  # the disk refuses that state too
+                self.log.sync()
+        self.log.close()
+
     async def release(self) -> None:
         """Close the log and the engine."""
         self._end_watch()
         self._released = True
         self.pins.close()
         self._cache_memory.leave(self.cache)
-        self.log.close()
+        self.close_log()
         await self.pins.wait_for_removals()
         await run_preemptible(on_thread, self.engine.close)  # it may wait for a compaction
 
