@@ -39,6 +39,8 @@ class SickWatch:
     def __init__(self, services: ShardServices, book: Callable[[], AddressBook]) -> None:
         self.vitals = Vitals()
         self.sick: dict[NodeId, Symptom] = {}
+        self.ailing: list[NodeId] = []
+        """Those, and the nodes that count no more but have not recovered: they are excluded, silent or needed."""
         self.has_slow_link = False
         """Whether a probe has taken long of late, so that further ones are worth their cost."""
         self._services = services
@@ -105,9 +107,12 @@ class SickWatch:
         self._allow_for_distances(weights)
         usual = usual_vitals({**others, host.node: self.condition}, weights)
         self._diagnosis.end_round(None if usual is None else symptom_of(self.vitals, usual))
-        before, self.sick = self.sickness(), sick_nodes({**others, host.node: self.condition}, weights, excluded)
+        conditions, was_ailing = {**others, host.node: self.condition}, host.node in self.ailing
+        self.sick = sick_nodes(conditions, weights, excluded)
         host.surroundings.sick = frozenset(self.sick)
-        if bool(before) != bool(self.sickness()):
+        well = {node for node, one in conditions.items() if one.symptom is None}
+        self.ailing = sorted({*self.ailing, *self.sick} - well)
+        if was_ailing != (host.node in self.ailing):
             log.warning("%s", self.sickness() or "this node is well again")
 
     def _allow_for_distances(self, weights: Weights) -> None:

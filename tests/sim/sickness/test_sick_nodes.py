@@ -18,6 +18,7 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.sim.cluster import SETTINGS
 from shardforge.sim.run import simulate
 from shardforge.sim.sickness import TABLE, judge_all, judge_one, make_rows, suffering, writes_at
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 
@@ -165,6 +166,20 @@ def test_a_sick_node_stands_for_no_election_and_leads_again_when_it_is_well() ->
         assert unready(cluster) == set()
 
     run_scene(scene, shards=3, settings=SETTINGS)
+
+
+@given_by(run_scene, shards=1)
+async def test_a_sick_node_that_is_excluded_is_not_called_well(cluster: Cluster, *, caplog) -> None:
+    async with suffering(cluster.world, [cluster[2]], "far", 0):
+        await until(lambda: sick_at(cluster, 1) and sick_at(cluster, 2))
+        cluster.world.cut.update([(2, 3), (3, 2)])
+        await until(lambda: 2 in cluster[2].node.peering.link_watch.verdict.excluded)
+        await asyncio.sleep(2)
+        assert "this node is well again" not in caplog.text
+        assert "not sick any more" not in str(cluster[1].controller.events)
+    cluster.world.cut.clear()
+    await until(lambda: "this node is well again" in caplog.text, 90)
+    await until(lambda: "node 2 is not sick any more" in str(cluster[1].controller.events))
 
 
 def test_a_sick_node_leads_where_only_it_has_the_whole_log() -> None:

@@ -527,7 +527,7 @@ class ClusterController:
     def _look_at_links(self, now: float) -> None:
         """Tell which links are cut and which nodes are sick, and take no node behind a cut for lost."""
         watch = self._peering.link_watch
-        before, self._troubles = self._troubles, Troubles(watch.links.faults(), watch.health.sick)
+        before, self._troubles = self._troubles, Troubles(watch.links.faults(), watch.health.sick, watch.health.ailing)
         self.liveness.hear_of(watch.unreached, now)
         for clause in self._troubles.news_since(before):
             self.event(clause)

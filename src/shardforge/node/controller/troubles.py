@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from shardforge.cluster.links import Link, in_words
@@ -17,6 +17,8 @@ class Troubles(NamedTuple):
     links: Mapping[Link, bool] = {}
     """The distrusted links between running nodes, and whether each is cut now."""
     sick: Mapping[NodeId, Symptom] = {}
+    ailing: Collection[NodeId] = ()
+    """The nodes that have been sick, and have not recovered."""
 
     def slow_disks(self, seconds: float = 0.0) -> frozenset[NodeId]:
         """The sick nodes whose syncs take longer than that."""
@@ -35,4 +37,4 @@ class Troubles(NamedTuple):
             news.append("no link between running nodes is cut any more")
         causes = {node: one.cause for node, one in before.sick.items()}  # at first, loss may look like distance
         news += [f"node {node} {one.verdict}" for node, one in self.sick.items() if one.cause != causes.get(node)]
-        return news + [f"node {node} is not sick any more" for node in before.sick if node not in self.sick]
+        return news + [f"node {node} is not sick any more" for node in before.ailing if node not in self.ailing]
