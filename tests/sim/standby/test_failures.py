@@ -82,16 +82,18 @@ async def test_a_file_that_was_mended_is_read_again(pair: Pair) -> None:
 @pytest.mark.parametrize(
     "error", [StorageError("disk is full", "53100"), NetworkError("no disk", "08006"), KeyError(7)]
 )
-def test_a_failure_that_lasts_is_told_and_ends_a_promotion(error: Exception) -> None:
+def test_a_failure_that_lasts_is_told_and_ends_a_promotion(error: Exception, caplog) -> None:
     async def scene(pair: Pair) -> None:
         await pair.follow()
         await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
         await pair.run("INSERT INTO t VALUES (2)")
         get, told = pair.archive.place.get, str(error.args[0])
         planted = patch("shardforge.sim.run._tells_of_fault", lambda record: record.exc_info[1] is error)
-        with patch.object(applying, "write_definitions", side_effect=error), planted:
+        with patch.object(applying, "write_definitions", side_effect=error) as attempts, planted:
             await pair.back_up()
             await pair.until(lambda record: told in record.error)
+            logged = [one for one in caplog.records if one.exc_info]
+            assert len(logged) == (0 if isinstance(error, DatabaseError) else attempts.call_count)
             with patch.object(pair.archive.place, "get", wraps=get) as fetched:
                 await ask_promotion(pair.standby.coordinator)
                 assert told in (await pair.until(lambda record: not record.promoting)).error

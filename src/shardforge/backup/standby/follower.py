@@ -28,7 +28,7 @@ from shardforge.backup.standby.troubles import (
 )
 from shardforge.backup.state import Changes, UnreadableError, Versions, shown
 from shardforge.encoding.keys import prefix_end
-from shardforge.errors import DatabaseError, StorageError
+from shardforge.errors import DatabaseError, internal_error
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import cancel_all, spawn
@@ -119,7 +119,7 @@ class Follower:
             await self._fail(record, error)
         except Exception as error:
             log.exception("the follower has failed")
-            await self._fail(record, StorageError(f"internal error: {error!r}", "XX000"))
+            await self._fail(record, internal_error(error))
         else:
             self._failures, self._lost_place = Failures(), ""
             return has_more
@@ -181,7 +181,8 @@ class Follower:
                 if seen is not None and not is_still_wanted(step, record, seen, clock.wall_us()):
                     log.info("backup %s is not applied to its end: an earlier moment is wanted", step.backup.id)
                     return
-            applying.result()
+            if (error := applying.exception()) is not None:  # its task has logged a bug already
+                raise error if isinstance(error, DatabaseError | OSError) else internal_error(error)
         finally:
             await cancel_all([applying])
         if had_passwords and not catalog.has_passwords:
