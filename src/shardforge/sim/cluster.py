@@ -34,6 +34,7 @@ from shardforge.server.begun import Begun
 from shardforge.server.server import Server
 from shardforge.shard.host.host import Host
 from shardforge.shard.leader.service import TenureCounters
+from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.sharing.machine import NAME_BITS
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
@@ -261,8 +262,13 @@ class SimNode:
                 piece_bytes=PIECE_BYTES,
                 scrub_rate=SCRUB_RATE,
             ),
-            on_failure=lambda replica, error: self.failures.append(f"node {self.id} shard {replica.id}: {error}"),
+            on_failure=self._note_failure,
         )
+
+    def _note_failure(self, replica: Replica, error: Exception) -> None:
+        self.failures.append(f"node {self.id} shard {replica.id}: {error}")
+        if error is replica.failure and not isinstance(error, DatabaseError | OSError):
+            self._world.bugs.append(f"node {self.id} shard {replica.id} has stopped on {error!r}")
 
     def _open_network(self, _node: NodeId, _cluster_id: str, chance: random.Random) -> SimNetwork:
         self._network = SimNetwork(self._world, self.address, chance.randbytes(8).hex(), self.on_key)

@@ -326,7 +326,7 @@ class _Cluster:
     async def end(self) -> None:
         """Add to the report, and end all nodes."""
         report, faults = self._report, self._faults
-        report.violations += [error for client in self._clients for error in client.unexpected]
+        report.violations += [error for client in self._clients for error in client.unexpected] + self.world.bugs
         report.violations += faults.mistakes + ([] if self._upgrade is None else self._upgrade.violations)
         report.faults += faults.injected
         report.splits += faults.splits

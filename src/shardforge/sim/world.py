@@ -88,6 +88,8 @@ class World:
         """The longest wait behind a packet that is lost again and again."""
         self.broken: dict[NodeId, int] = {}
         """Nodes whose disks refuse every change, and with which errno. ENOSPC refuses only what takes room."""
+        self.bugs: list[str] = []
+        """The internal errors that have stopped replicas. The node's next start would hide them."""
         self.failing: dict[NodeId, Fails] = {}
         """Nodes whose disks refuse single operations."""
         self.machines: dict[NodeId, SimMachine] = {}

@@ -5,11 +5,13 @@ from __future__ import annotations
 import sys
 from itertools import count
 from math import inf
+from unittest.mock import AsyncMock
 
 import pytest
 
 from scripts.reach import Reach
 from shardforge import limits
+from shardforge.errors import StorageError
 from shardforge.sim import run
 from shardforge.sim.faults import KINDS, OPERATIONS
 from shardforge.sim.options import chosen_limits, chosen_options
@@ -36,6 +38,22 @@ def test_a_run_fails_if_its_clients_achieve_nothing(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(run, "HEAL_SECONDS", 2)
     monkeypatch.setattr(Register, "step", lambda _, client: client.attempt(None, standby=True, seconds=0.5))
     assert run.simulate(0, minutes=0.01, faults=(), nodes=1).violations == ["register: too little succeeded"]
+
+
+def test_a_restart_does_not_hide_a_bug_that_has_stopped_a_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def stop_and_crash(faults, node, seconds: float) -> None:
+        if node.serves:
+            node.host.meta.fail(KeyError("planted"))
+            await faults.crash(node, seconds)
+
+    monkeypatch.setitem(KINDS, "crash", stop_and_crash)
+    assert "planted" in str(run.simulate(0, minutes=0.05, faults=("crash",), nodes=1).violations)
+
+
+@pytest.mark.slow
+def test_a_backup_may_fail_only_by_a_simulated_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shardforge.sim.workloads.backups.merge", AsyncMock(side_effect=StorageError("planted")))
+    assert "planted" in str(run.simulate(0, minutes=0.02, workload="backup", faults=(), nodes=1).violations)
 
 
 def test_reach_counts_no_statement_that_an_import_runs() -> None:

@@ -10,6 +10,8 @@ A restore to a time must have the transfers that were answered by that true time
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from functools import partial
 from itertools import count
@@ -40,8 +42,8 @@ TRAIL = 5
 HURRY_SECONDS = (0.05, 4.0)
 """Backups and restores are interrupted after so long."""
 KEEP_SECONDS = 30.0
-_EXCUSED = ("53100", "58030", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
-"""A disk is full or fails, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
+_EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
+"""A disk is full, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
 
 T = TypeVar("T")
 
@@ -91,6 +93,11 @@ class _Asked:
 def _asked(client: Client) -> Cluster:
     """The cluster, by way of whichever node serves each call."""
     return cast("Cluster", _Asked(client))
+
+
+def _is_excused(error: BaseException) -> bool:
+    """A failing disk is known by its words, because a backup that was written wrongly has the same SQLSTATE."""
+    return isinstance(error, DatabaseError) and (error.sqlstate in _EXCUSED or os.strerror(errno.EIO) in str(error))
 
 
 async def on_this_thread(call: Callable[[], T]) -> T:
@@ -165,7 +172,7 @@ class BackedUp:
             task.cancel()
             await asyncio.wait({task})
         error = None if task.cancelled() else task.exception()
-        if error is not None and not (isinstance(error, DatabaseError) and error.sqlstate in _EXCUSED):
+        if error is not None and not _is_excused(error):
             self.wrong.append(f"a backup or restore was told {error!r}")
 
     async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:

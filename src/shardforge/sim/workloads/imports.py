@@ -185,6 +185,8 @@ class Imports:
             if await self._beside_readers(copy_in(session, command, data, random)) == has_duplicate:
                 self._wrong.append(f"{command} has {'missed' if has_duplicate else 'invented'} a duplicate key")
             if has_duplicate:
+                if not in_block:
+                    await check("a COPY that has failed")
                 return
             rows += sent
             await check(command)
