@@ -26,6 +26,6 @@ def pairs_text(pairs: Any) -> str:
 
 
 def lexemes_text(vector: Any, comma: str = ", ") -> str:
-    """A tsvector as JSON: the order of this text is that of the values."""
+    """A tsvector as JSON."""
     texts = [json.dumps(tuple(part), ensure_ascii=False, separators=(comma, ":"))[1:-1] for part in parts(vector)]
     return sliced.enclosed("[", texts, comma, "]")

@@ -15,7 +15,6 @@ from itertools import chain, starmap
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from shardforge.encoding.json_texts import lexemes_text
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen, in_order
@@ -179,6 +178,20 @@ def format_vector(value: TsVector) -> str:
 def _entry_text(lexeme: str, places: tuple[int, ...]) -> str:
     shown = ",".join([f"{place >> 2}{WEIGHTS[place & 3] if place & 3 else ''}" for place in places])
     return f"{quoted(lexeme)}:{shown}" if shown else quoted(lexeme)
+
+
+def vector_sort_key(value: TsVector) -> bytes:
+    """Vectors sort by the size that PostgreSQL stores, and then entry by entry. More and later places come first."""
+    size, key = 0, bytearray()
+    for lexeme, places in value:
+        yield_point()
+        word = lexeme.encode()
+        size += len(word)
+        if places:
+            size += size % 2 + 2 + 2 * len(places)
+        numbers = [0xFFFF - number for number in (len(places), *places)]
+        key += struct.pack(f"!?{len(word) + 1}s{len(numbers)}H", not places, word, *numbers)
+    return struct.pack("!II", size + 4 * len(value), len(value)) + key
 
 
 # ---------------------------------------------------------------- queries
@@ -484,7 +497,7 @@ CODECS = (
         plain(format_vector),
         _vector_receiver,
         _vector_sender,
-        sort_key=lexemes_text,
+        sort_key=vector_sort_key,
     ),
     Codec(oids.TSQUERY, plain(_normal_query), plain(same), _query_receiver, _query_sender, sort_key=query_sort_key),
 )

@@ -6,7 +6,6 @@ Source: PostgreSQL 15, src/backend/tsearch/to_tsany.c, utils/adt/{tsvector_op,ts
 from __future__ import annotations
 
 import json
-import operator
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from functools import lru_cache, reduce
@@ -226,10 +225,12 @@ def unnest(vector: TsVector) -> Iterator[tuple[str, Array | None, Array | None]]
         yield lexeme, positions, Array(WEIGHTS[place & 3] for place in places) if places else None
 
 
-for _name in ("eq", "ne", "lt", "le", "gt", "ge"):
-    implements(f"tsvector_{_name}")(getattr(operator, _name))
 for _name, _compare in ordered():
     implements(f"tsquery_{_name}", typed=True)(by_sort_key(_compare))
+    if _name in ("eq", "ne"):  # equality needs no keys
+        implements(f"tsvector_{_name}")(_compare)
+    else:
+        implements(f"tsvector_{_name}", typed=True)(by_sort_key(_compare))
 
 # ---------------------------------------------------------------- queries
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from functools import lru_cache
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
@@ -123,18 +124,20 @@ def _both(left: _Found, right: _Found, width: int) -> _Found:
 
 _USUAL: Final = (single(0.1), single(0.2), single(0.4), 1.0)
 """The default weights of D, C, B and A."""
-_NOWHERE: Final = ((POSITION_MAX - 1) << 2,)
+_NOWHERE: Final = (POSITION_MAX << 2,)
 _ALL_ONES: Final = 1.64493406685
 
 
 def _weights(given: Array | None) -> tuple[float, ...]:
     if given is None:
         return _USUAL
+    if len(given.dims) != 1:
+        raise QueryError("array of weight must be one-dimensional", "2202E")
     if len(given.elements) < 4:
         raise QueryError("array of weight is too short", "2202E")
     if None in given.elements:
         raise QueryError("array of weight must not contain nulls", "22004")
-    found = tuple(usual if w < 0 else w for w, usual in zip(given.elements, _USUAL, strict=False))
+    found = tuple(w if w >= 0 else usual for w, usual in zip(given.elements, _USUAL, strict=False))
     if max(found) > 1:
         raise QueryError("weight out of range", "22023")
     return found
@@ -146,7 +149,7 @@ def _words(tree: Query) -> list[Word]:
         return [tree]
     if isinstance(tree, Not):
         return _words(tree.arg)
-    return list(dict.fromkeys(in_order(_words(tree.left) + _words(tree.right), lambda word: word.lexeme)))
+    return list(dict.fromkeys(in_order(_words(tree.right) + _words(tree.left), lambda word: word.lexeme)))
 
 
 @lru_cache(maxsize=64)
@@ -156,68 +159,88 @@ def _ranked_words(query: str) -> list[Word]:
     return [] if tree is None else _words(tree)
 
 
+@lru_cache(maxsize=64)
+def _one_for_each_lexeme(query: str) -> list[Word]:
+    """Of words that differ only in their weights or stars, `ts_rank` counts the last of the query."""
+    return [next(alike) for _, alike in groupby(each(_ranked_words(query)), lambda word: word.lexeme)]
+
+
 @lru_cache(maxsize=256)
 def _distance(steps: int) -> float:
-    return 1e-30 if steps > 100 else single(1.0 / (1.005 + 0.05 * math.exp(steps / 1.5 - 2)))
+    return single(1e-30) if steps > 100 else single(1.0 / (1.005 + 0.05 * math.exp(steps / 1.5 - 2)))
 
 
-def _rank_any(words: list[Word], find: Find, weights: tuple[float, ...]) -> float:
+def _rank_any(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -> float:
+    """Each lexeme that a word finds adds its own rank. Applications page by ranks, so each step rounds as a float4."""
     total = 0.0
-    for word in words:
-        places = find(word)
-        if places is None:
-            continue
-        given = [weights[place & 3] for place in places or _NOWHERE]
-        sums = sum(weight / (at * at) for at, weight in enumerate(given, 1))
-        best = max(given)
-        total += (best + sums - best / (given.index(best) + 1) ** 2) / _ALL_ONES
-    return total / len(words)
+    for word in each(words):
+        for _, places in entries_of(vector, word.lexeme, word.prefix):
+            yield_point()
+            given = [weights[place & 3] for place in places or _NOWHERE]
+            sums = best = given[0]
+            if len(given) > 1:
+                best = max(given)
+                for at, weight in enumerate(given[1:], 2):
+                    sums = single(sums + single(weight / (at * at)))
+                sums = single(single(best + sums) - single(best / (given.index(best) + 1) ** 2))
+            total = single(total + sums / _ALL_ONES)
+    return single(total / len(words))
 
 
-def _rank_together(words: list[Word], find: Find, weights: tuple[float, ...]) -> float:
+def _rank_together(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -> float:
+    """Each lexeme that a word finds is paired with the last one that each earlier word has found."""
     total = -1.0
-    found = [places for word in words if (places := find(word)) is not None]
-    for number, places in enumerate(found):
-        for before in each(found[:number]):
-            for one in places or _NOWHERE:
-                yield_point()
-                for other in each(before or _NOWHERE):
-                    steps = abs((one >> 2) - (other >> 2))
-                    if not steps and places and before:
-                        continue
-                    weight = single(weights[one & 3] * weights[other & 3])
-                    near = single(math.sqrt(single(weight * _distance(steps or POSITION_MAX + 1))))
+    earlier: list[Places] = []
+    for word in each(words):
+        entries = entries_of(vector, word.lexeme, word.prefix)
+        for _, places in each(entries):
+            for before in earlier:
+                for near in _nearness(places, before, weights):
                     total = near if total < 0 else single(1.0 - (1.0 - total) * (1.0 - near))
-    return total
+        if entries:
+            earlier.append(entries[-1][1])
+    return single(1e-20) if total < 0 else total
+
+
+def _nearness(places: Places, others: Places, weights: tuple[float, ...]) -> Iterator[float]:
+    for one in places or _NOWHERE:
+        yield_point()
+        for other in each(others or _NOWHERE):
+            steps = abs((one >> 2) - (other >> 2))
+            if steps or not (places and others):
+                weight = single(weights[one & 3] * weights[other & 3])
+                yield single(math.sqrt(single(weight * _distance(steps or POSITION_MAX + 1))))
 
 
 def _length(vector: TsVector) -> int:
     return sum(len(places) or 1 for _, places in vector)
 
 
-def _normalized(rank: float, vector: TsVector, method: int, *, base: float, spread: float = 0.0) -> float:
+def _normalized(
+    rank: float, vector: TsVector, method: int, rounded: Callable[[float], float], *, base: float, spread: float = 0.0
+) -> float:
     if method & 1:
-        rank = single(rank / (math.log(_length(vector) + 1) / base))
+        rank = rounded(rank / (math.log(_length(vector) + 1) / base))
     if method & 2:
-        rank = single(rank / _length(vector))
+        rank = rounded(rank / _length(vector))
     if method & 4 and spread:
         rank /= spread
     if method & 8:
-        rank = single(rank / len(vector))
+        rank = rounded(rank / len(vector))
     if method & 16:
-        rank /= math.log(len(vector) + 1) / math.log(2.0)
-    return single(rank / (rank + 1) if method & 32 else rank)
+        rank = rounded(rank / (math.log(len(vector) + 1) / math.log(2.0)))
+    return single(rank / rounded(rank + 1) if method & 32 else rank)
 
 
 def rank(weights: Array | None, vector: TsVector, query: str, method: int = 0) -> float:
-    """Rank a vector by the frequency and proximity of the query's words."""
-    tree = parse_query(query)
+    """Rank a vector by the frequency and proximity of the query's words. The weights in the query do not count."""
+    tree, given = parse_query(query), _weights(weights)
     if not vector or tree is None:
         return 0.0
-    words, find, given = _ranked_words(query), finder(vector), _weights(weights)
+    words = _one_for_each_lexeme(query)
     together = isinstance(tree, Both) and tree.op != "|" and len(words) > 1
-    found = _rank_together(words, find, given) if together else _rank_any(words, find, given)
-    return _normalized(1e-20 if found < 0 else found, vector, method, base=math.log(2.0))
+    found = _rank_together(words, vector, given) if together else _rank_any(words, vector, given)
+    return _normalized(found, vector, method, single, base=math.log(2.0))
 
 
 class _Occurrence(NamedTuple):
@@ -260,21 +283,28 @@ def _add(known: dict[Word, list[int]], occurrence: _Occurrence) -> None:
         known.setdefault(word, []).append(occurrence.position << 2 | occurrence.weight)
 
 
+def _occurrences(vector: TsVector, query: str) -> list[_Occurrence]:
+    """The places of the lexemes that the query asks for, in order. Two lexemes at one position count twice."""
+    words: dict[tuple[int, str], set[Word]] = {}
+    for word in each(_ranked_words(query)):
+        for lexeme, places in entries_of(vector, word.lexeme, word.prefix):
+            yield_point()
+            for place in places:
+                if not word.weights or word.weights >> (place & 3) & 1:
+                    words.setdefault((place, lexeme), set()).add(word)
+    return [_Occurrence(key[0] >> 2, key[0] & 3, frozenset(words[key])) for key in in_order(words)]
+
+
 def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: int = 0) -> float:
     """Rank a vector by cover density: shorter matching stretches count more."""
-    tree = parse_query(query)
+    tree, inverses = parse_query(query), [1.0 / weight if weight else math.inf for weight in _weights(weights)]
     if not vector or tree is None:
         return 0.0
-    find, given = finder(vector), _weights(weights)
-    words: dict[int, set[Word]] = {}
-    for word in _ranked_words(query):
-        for place in each(find(word) or ()):
-            words.setdefault(place, set()).add(word)
-    places = [_Occurrence(place >> 2, place & 3, frozenset(words[place])) for place in each(sorted(words))]
+    places = _occurrences(vector, query)
     total = spread = before = 0.0
     count = 0
     for first, last in _covers(tree, places):
-        inverse = sum(1.0 / given[place.weight] for place in places[first : last + 1])
+        inverse = sum(inverses[place.weight] for place in places[first : last + 1])
         begin, end = places[first].position, places[last].position
         noise = (end - begin) - (last - first)
         total += (last - first + 1) / inverse / (1 + (noise if noise >= 0 else (last - first) // 2))
@@ -282,7 +312,7 @@ def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: 
         if count and middle > before:
             spread += 1.0 / (middle - before)
         before, count = middle, count + 1
-    return _normalized(total, vector, method, base=1.0, spread=count / spread if spread else 0.0)
+    return _normalized(total, vector, method, float, base=1.0, spread=count / spread if spread else 0.0)
 
 
 for _source, _rank in {"ts_rank": rank, "ts_rankcd": rank_by_covers}.items():

@@ -203,8 +203,8 @@ def _has_value(term: Term) -> bool:
 
 
 def keys_are_ordered(type_oid: int) -> bool:
-    """Whether keys sort as the type's values do. The bytes of a vector and the text of a tsquery only show equality."""
-    return (element_of(type_oid) or type_oid) not in (oids.VECTOR, oids.HALFVEC, oids.TSQUERY)
+    """Whether keys sort as the type's values do. Those of vectors and of text search only show equality."""
+    return (element_of(type_oid) or type_oid) not in (oids.VECTOR, oids.HALFVEC, oids.TSQUERY, oids.TSVECTOR)
 
 
 def _bounds(term: Term) -> bool:
