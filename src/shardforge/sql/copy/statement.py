@@ -87,6 +87,8 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
     lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
     inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
     prepared.take_miss(inner)
+    if len(inner.parameter_types) > len(params):
+        raise QueryError(f"there is no parameter ${len(params) + 1}", "42P02")
     if inner.columns is None:
         raise QueryError("COPY query must have a RETURNING clause", "0A000")
     names = [column.name for column in inner.columns]

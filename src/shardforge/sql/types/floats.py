@@ -22,6 +22,8 @@ _DOUBLE = struct.Struct("!d")
 _NUMBER = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]+)?")
 _WORDS = {
     "nan": math.nan,
+    "+nan": math.nan,
+    "-nan": math.nan,
     "inf": math.inf,
     "+inf": math.inf,
     "-inf": -math.inf,

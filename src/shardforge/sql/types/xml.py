@@ -82,11 +82,12 @@ def problem_of(text: str, *, document: bool) -> str:
 
 def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
     """The limit that a long text exceeds; "" for none. Raises: ExpatError."""
-    depth = given = 0
+    depth = deepest = given = 0
 
     def opened(_name: str, _attributes: object) -> None:
-        nonlocal depth
+        nonlocal depth, deepest
         depth += 1
+        deepest = max(deepest, depth)
 
     def closed(_name: str) -> None:
         nonlocal depth
@@ -99,7 +100,7 @@ def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
         given += len(piece.encode())
         if given - parser.CurrentByteIndex > _TOKEN_BYTES_MAX:
             return "a tag or comment is too long"
-        if max(depth, len(parser.intern)) > _KEPT_MAX:
+        if max(deepest, len(parser.intern)) > _KEPT_MAX:
             return "too many different names, or elements in one another"
         yield_point()
     return ""
