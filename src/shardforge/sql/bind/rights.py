@@ -28,6 +28,8 @@ FOR_SUPERUSERS: Final = {
     "pg_statistic",
     "pg_statistic_ext_data",
     "pg_user_mapping",
+    *("_pg_foreign_data_wrappers", "_pg_foreign_servers", "_pg_foreign_table_columns", "_pg_foreign_tables"),
+    *("_pg_user_mappings", "sql_parts", "transforms"),
 }
 """Catalog tables that others may not read."""
 

@@ -67,6 +67,18 @@ def _of_schemas(_snapshot: CatalogSnapshot, _value: object) -> Iterable[int]:
     return ()
 
 
+_BY_PREFIX: Final = {
+    "table": """column_column_usage column_domain_usage column_privileges column_udt_usage columns role_column_grants
+        role_table_grants table_privileges tables view_routine_usage views""",
+    "object": "data_type_privileges element_types role_usage_grants usage_privileges",
+    "sequence": "sequences",
+    "udt": "role_udt_grants udt_privileges",
+    "view": "view_column_usage view_table_usage",
+}
+"""The views of information_schema, by the prefix of the columns with the name and schema of a row's own relation."""
+_OF_ROUTINES: Final = """
+    role_routine_grants routine_column_usage routine_privileges routine_sequence_usage routine_table_usage routines
+"""
 _NAMED: Final[dict[str, Finder]] = {"table_name": _named}
 FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_attrdef": {"adrelid": _own},
@@ -101,23 +113,24 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_trigger": {"tgrelid": _own},
     "pg_catalog.pg_type": {"oid": _of_type},
     "pg_catalog.pg_views": {"viewname": _named},
-    "information_schema.column_privileges": _NAMED,
-    "information_schema.columns": _NAMED,
+    **{
+        f"information_schema.{view}": {f"{prefix}_name": _named}
+        for prefix, views in _BY_PREFIX.items()
+        for view in views.split()
+    },
+    **{
+        f"information_schema.{view}": dict.fromkeys(("routine_schema", "specific_schema"), _of_schemas)
+        for view in _OF_ROUTINES.split()
+    },
     "information_schema.domain_constraints": dict.fromkeys(("constraint_schema", "domain_schema"), _of_schemas),
     "information_schema.domains": {"domain_schema": _of_schemas},
     "information_schema.key_column_usage": _NAMED,
     "information_schema.parameters": {"specific_schema": _of_schemas},
-    "information_schema.role_column_grants": _NAMED,
-    "information_schema.role_table_grants": _NAMED,
-    "information_schema.routines": dict.fromkeys(("routine_schema", "specific_schema"), _of_schemas),
     "information_schema.schemata": {"schema_name": _of_schemas},
-    "information_schema.sequences": {"sequence_name": _named},
     "information_schema.table_constraints": _NAMED,
-    "information_schema.table_privileges": _NAMED,
-    "information_schema.tables": _NAMED,
+    "information_schema.triggered_update_columns": {"event_object_table": _named},
     "information_schema.triggers": {"event_object_table": _named},
     "information_schema.user_defined_types": {"user_defined_type_schema": _of_schemas},
-    "information_schema.views": _NAMED,
 }
 """The finders, by catalog table and column."""
 
@@ -126,25 +139,25 @@ _WITH_SCHEMANAME: Final = """
     pg_stat_user_tables pg_statio_all_indexes pg_statio_all_sequences pg_statio_all_tables pg_statio_user_indexes
     pg_statio_user_sequences pg_statio_user_tables pg_stats pg_tables pg_views
 """
-_WITH_TABLE_SCHEMA: Final = """
-    column_column_usage column_privileges columns role_column_grants role_table_grants table_privileges tables views
-"""
 SCHEMA_COLUMNS: Final[dict[str, tuple[str, ...]]] = {
     **{f"pg_catalog.{name}": ("schemaname",) for name in _WITH_SCHEMANAME.split()},
-    **{f"information_schema.{name}": ("table_schema",) for name in _WITH_TABLE_SCHEMA.split()},
+    **{
+        f"information_schema.{view}": (f"{prefix}_schema",)
+        for prefix, views in _BY_PREFIX.items()
+        for view in views.split()
+    },
     "pg_catalog.pg_class": ("relnamespace",),
     "pg_catalog.pg_constraint": ("connamespace",),
     "pg_catalog.pg_type": ("typnamespace",),
+    "information_schema.check_constraint_routine_usage": ("constraint_schema",),
     "information_schema.check_constraints": ("constraint_schema",),
     "information_schema.constraint_column_usage": ("constraint_schema",),
     "information_schema.constraint_table_usage": ("constraint_schema",),
     "information_schema.key_column_usage": ("constraint_schema", "table_schema"),
     "information_schema.referential_constraints": ("constraint_schema",),
-    "information_schema.sequences": ("sequence_schema",),
     "information_schema.table_constraints": ("constraint_schema", "table_schema"),
+    "information_schema.triggered_update_columns": ("trigger_schema", "event_object_schema"),
     "information_schema.triggers": ("trigger_schema", "event_object_schema"),
-    "information_schema.view_column_usage": ("view_schema",),
-    "information_schema.view_table_usage": ("view_schema",),
 }
 """The columns with the name or the oid of the schema of a row's own relation."""
 

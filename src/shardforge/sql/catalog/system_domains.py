@@ -13,9 +13,13 @@ from shardforge.sql.types import oids
 INFORMATION_SCHEMA: Final = 13000
 
 
+def domain_oid(number: int) -> int:
+    """The oid here of the domain that has this oid in PostgreSQL. Users' domains are numbered in the same way."""
+    return DOMAIN_OIDS.start + 2 * number
+
+
 def _domain(number: int, name: str, type_oid: int, **fields: Any) -> Domain:
-    # Users' domains are numbered in the same way, from FIRST_USER_OID on.
-    return Domain(DOMAIN_OIDS.start + 2 * number, name, INFORMATION_SCHEMA, type_oid, **fields)
+    return Domain(domain_oid(number), name, INFORMATION_SCHEMA, type_oid, **fields)
 
 
 _NOT_NEGATIVE: Final = Check(13222, "cardinal_number_domain_check", "(VALUE >= 0)")

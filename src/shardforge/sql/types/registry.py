@@ -122,8 +122,9 @@ STORED_COMPOSITE = "pg_catalog.composite_"
 """The prefix of a composite type in stored text."""
 UNNAMED = "???"
 """The placeholder name of a type whose real name only a catalog knows."""
-FIRST_ROW_TYPE = 16384
-"""Types from this oid on are the row types of tables and views: records whose fields the catalog knows."""
+FIRST_ROW_TYPE = 10_000
+"""The row types of catalog tables begin here, but for the few in `_FIXED_ROW_TYPES`."""
+_FIXED_ROW_TYPES = (71, 75, 81, 83, 1248, 2842, 2843, 4066, 6101)
 
 BOOL = _TYPES[oids.BOOL]
 BYTEA = _TYPES[oids.BYTEA]
@@ -237,7 +238,7 @@ def type_by_oid(oid: int) -> SqlType:
     """The type with this oid, a record for row types of tables; 42704 when there is none."""
     found = find_type(oid)
     if found is None:
-        if oid >= FIRST_ROW_TYPE:
+        if oid >= FIRST_ROW_TYPE or oid in _FIXED_ROW_TYPES:
             return RECORD
         raise QueryError(f"type with OID {oid} does not exist", "42704")
     return found

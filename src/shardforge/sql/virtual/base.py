@@ -18,8 +18,10 @@ from typing import Any, Final
 from shardforge.sql.catalog.descriptors import Column, Schema
 from shardforge.sql.catalog.narrowing import schemas_with
 from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
+from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS, domain_oid
 from shardforge.sql.pgdata.releases import versions_in
 from shardforge.sql.stored.shown import Reader
+from shardforge.sql.virtual.audience import AUDIENCE, seen_by
 from shardforge.sql.virtual.kept_rows import Divided, Section, find_rows, listed, printed
 
 INTERRUPTIBLE = False  # all sessions share its state
@@ -28,6 +30,12 @@ CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it changes nothing w
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
 MakeOfOne = Callable[[VirtualContext, Any], Iterable[Record]]
+
+INFORMATION: Final = "information_schema"
+_DOMAINS: Final = {domain.id: domain for domain in INFORMATION_DOMAINS}
+_SCHEMA_COLUMNS: Final = ("schemaname", "table_schema", "object_schema", "constraint_schema", "udt_schema")
+_DISTINCT: Final = ("check_constraints", "check_constraint_routine_usage")
+"""These views do not name a constraint's table, and list equal constraints of several tables once."""
 
 _MAKERS: Final[dict[tuple[str, str], Make]] = {}
 _SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, Divided | None]]]] = {}
@@ -68,6 +76,10 @@ EMPTY: Final = frozenset(
         "pg_transform",
         "pg_user_mapping",
         "pg_user_mappings",
+        *("_pg_foreign_data_wrappers", "_pg_foreign_servers", "_pg_foreign_table_columns", "_pg_foreign_tables"),
+        *("_pg_user_mappings", "column_options", "foreign_data_wrapper_options", "foreign_data_wrappers"),
+        *("foreign_server_options", "foreign_servers", "foreign_table_options", "foreign_tables", "transforms"),
+        *("user_mapping_options", "user_mappings"),
     }
 )
 
@@ -134,13 +146,14 @@ def _columns(text: str, version: int) -> tuple[Column, ...]:
     for part in text.split(" "):
         name, type_oid, not_null, *span = part.split(":")
         if not span or version in versions_in(*span):
-            columns.append(Column(len(columns) + 1, name, int(type_oid), not_null=not_null == "1"))
+            domain = _DOMAINS.get(domain_oid(int(type_oid)))
+            below, above = (int(type_oid), 0) if domain is None else (domain.type_oid, domain.id)
+            columns.append(Column(len(columns) + 1, name, below, not_null=not_null == "1", domain=above))
     return tuple(columns)
 
 
-def _generator(make: Make, columns: tuple[Column, ...]) -> Rows:
-    names = [column.name for column in columns]
-    schema = next((name for name in names if name in ("schemaname", "table_schema")), "")
+def _generator(make: Make, names: list[str]) -> Rows:
+    schema = next((name for name in _SCHEMA_COLUMNS if name in names), "")
 
     def rows(ctx: VirtualContext) -> Iterator[tuple[Any, ...]]:
         name, values = ctx.wanted or ("", frozenset())
@@ -158,6 +171,13 @@ def _fresh_rows(sections: list[Section], ctx: VirtualContext) -> Iterator[tuple[
     return (printed(row, ctx) for section in sections for row in section.rows(ctx))
 
 
+def _seen(
+    view: str, source: Callable[..., Iterable[tuple[Any, ...]]], ctx: VirtualContext, *conditions: Any
+) -> Iterable[tuple[Any, ...]]:
+    rows = seen_by(ctx, source(ctx, *conditions))
+    return dict.fromkeys(rows) if view in _DISTINCT else rows
+
+
 def _no_rows(ctx: VirtualContext) -> Iterable[Record]:
     return ()
 
@@ -173,11 +193,14 @@ def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
         if make is None and (schema, name) not in _SECTIONS:
             continue
         columns = _columns(columns_text, version)
+        names = [column.name for column in columns] + [AUDIENCE] * (schema == INFORMATION)
         find: Find | None = None
         if make is not None:
-            rows = _generator(make, columns)
+            rows = _generator(make, names)
         else:
-            sections = [Section(_generator(one, columns), divided) for one, divided in _SECTIONS[schema, name]]
+            sections = [Section(_generator(one, names), divided) for one, divided in _SECTIONS[schema, name]]
             rows, find = partial(_fresh_rows, sections), partial(find_rows, sections)
+        if schema == INFORMATION:
+            rows, find = partial(_seen, name, rows), None if find is None else partial(_seen, name, find)
         found[schema, name] = VirtualTable(int(oid), schema, name, columns, rows, kind, int(type_oid), find)
     return found

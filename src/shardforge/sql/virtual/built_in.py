@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
-from shardforge.sql.virtual.base import Make, Record, lines_of, rows_of
+from shardforge.sql.virtual.base import Record, lines_of, rows_of
 
 TABLES: Final = ("pg_amop", "pg_amproc", "pg_conversion")
-_TEXTS: Final = frozenset({oids.NAME, oids.CHAR})
+_TEXTS: Final = frozenset({oids.NAME, oids.CHAR, oids.VARCHAR})
 
 
 def _reader(type_oid: int) -> Callable[[str], Any]:
@@ -19,15 +20,12 @@ def _reader(type_oid: int) -> Callable[[str], Any]:
     return "t".__eq__ if type_oid == oids.BOOL else int
 
 
-def _rows(name: str) -> Make:
-    def rows(ctx: VirtualContext) -> Iterator[Record]:
-        columns = ctx.snapshot.virtual["pg_catalog", name].columns
-        readers = [(column.name, _reader(column.type_oid)) for column in columns]
-        for line in lines_of(name):
-            yield {column: read(text) for (column, read), text in zip(readers, line, strict=True)}
-
-    return rows
+def rows_in_file(schema: str, name: str, ctx: VirtualContext) -> Iterator[Record]:
+    """The rows of the data file that has a table's name. It spells NULL as COPY does."""
+    readers = [(column.name, _reader(column.type_oid)) for column in ctx.snapshot.virtual[schema, name].columns]
+    for line in lines_of(name):
+        yield {column: read(text) for (column, read), text in zip(readers, line, strict=True) if text != r"\N"}
 
 
 for _name in TABLES:
-    rows_of(_name)(_rows(_name))
+    rows_of(_name)(partial(rows_in_file, "pg_catalog", _name))

@@ -2,100 +2,179 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any
 
-from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
+from shardforge.sql.bind.rights import FOR_SUPERUSERS
+from shardforge.sql.catalog.descriptors import (
+    SUPERUSER,
+    CompositeType,
+    Domain,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
 from shardforge.sql.catalog.grants import PRIVILEGES, Grant
-from shardforge.sql.catalog.privileges import COLUMN_RIGHTS, OWNER_RIGHTS, grants_of, list_text
-from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.virtual.base import Record, rows_of
-from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
-from shardforge.sql.virtual.listings import owner_name, schema_name
+from shardforge.sql.catalog.privileges import COLUMN_RIGHTS, access_of, defaults, grants_of, list_text
+from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
+from shardforge.sql.virtual.audience import (
+    ANY_RIGHT,
+    AUDIENCE,
+    Audience,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.information_objects import (
+    Listed,
+    columns_of,
+    is_listed,
+    name_of,
+    of_types,
+    yes_no,
+)
+from shardforge.sql.virtual.information_routines import callers, procs, routine_names
+from shardforge.sql.virtual.listings import owner_name
+from shardforge.sql.virtual.types import listed_collations
 
 
 def _granted(ctx: VirtualContext, grants: Iterable[Grant], owner: int, rights: str = "") -> Iterator[Record]:
-    """A record for each right, with who gave it to whom."""
+    """A record for each right, with who gave it to whom. These two see it."""
     for grant in grants:
+        owns = _has_rights_of(ctx, grant.grantee, owner)
         for letter in grant.rights:
             if letter in (rights or grant.rights):
                 yield {
                     "grantor": owner_name(ctx, grant.grantor),
                     "grantee": owner_name(ctx, grant.grantee) if grant.grantee else "PUBLIC",
                     "privilege_type": PRIVILEGES[letter],
-                    "is_grantable": yes_no(letter in grant.options or grant.grantee == owner),
+                    "is_grantable": yes_no(owns or letter in grant.options),
+                    AUDIENCE: Audience((grant.grantor, grant.grantee)),
                 }
 
 
-def _relations(ctx: VirtualContext) -> Iterator[tuple[Table | View, Record]]:
-    """Tables and views. The standard does not know materialized views."""
+def _has_rights_of(ctx: VirtualContext, role: int, other: int) -> bool:
+    if role in (0, other):
+        return role == other
+    access = access_of(ctx.snapshot, ctx.snapshot.role_by_id(role))
+    return access is None or other in access.roles
+
+
+_Make = Callable[..., Iterable[Record]]
+
+
+def _both_views(kind: str, register: Callable[[str], Callable[[_Make], object]]) -> Callable[[_Make], _Make]:
+    """Register rows for `role_KIND_grants`, and for `KIND_privileges`, where everybody sees the rights of PUBLIC."""
+
+    def both(make: _Make) -> _Make:
+        def with_public(*arguments: Any) -> Iterator[Record]:
+            return (one if all(one[AUDIENCE].roles) else {**one, AUDIENCE: None} for one in make(*arguments))
+
+        register(f"role_{kind}_grants")(make)
+        register(f"{kind}_privileges")(with_public)
+        return make
+
+    return both
+
+
+_fresh = partial(rows_of, schema=INFORMATION)
+_kept = partial(kept_rows_of, schema=INFORMATION)
+
+
+def _relations(ctx: VirtualContext, rights: str) -> Iterator[tuple[Listed, list[Record]]]:
+    """Tables and views, each with the grants of these rights on it."""
+    for names, table in ctx.snapshot.virtual.items():
+        if ctx.wanted is None or not ctx.wanted[1].isdisjoint(names):
+            public = Grant(0, "" if table.name in FOR_SUPERUSERS else "r", SUPERUSER)
+            yield table, list(_granted(ctx, (*defaults("r", SUPERUSER), public), SUPERUSER, rights))
     for relation in ctx.snapshot.relations():
-        if isinstance(relation, View) or (isinstance(relation, Table) and relation.query is None):
-            yield (
-                relation,
-                {
-                    "table_catalog": ctx.snapshot.database.name,
-                    "table_schema": schema_name(ctx, relation.schema_id),
-                    "table_name": relation.name,
-                },
-            )
+        if is_listed(relation):
+            yield relation, list(_granted(ctx, grants_of(relation), relation.owner, rights))
 
 
-@rows_of("role_table_grants", INFORMATION)
-@rows_of("table_privileges", INFORMATION)
+@_both_views("table", _fresh)
 def table_privileges(ctx: VirtualContext) -> Iterator[Record]:
     """Rights on tables and views. PostgreSQL leaves MAINTAIN out here."""
-    for relation, place in _relations(ctx):
-        for record in _granted(ctx, grants_of(relation), relation.owner, OWNER_RIGHTS["r"]):
-            yield {**place, **record, "with_hierarchy": yes_no(record["privilege_type"] == "SELECT")}
+    for relation, records in _relations(ctx, ANY_RIGHT):
+        table = name_of(ctx, "table", relation)
+        for record in records:
+            yield {**table, **record, "with_hierarchy": yes_no(record["privilege_type"] == "SELECT")}
 
 
-@rows_of("role_column_grants", INFORMATION)
-@rows_of("column_privileges", INFORMATION)
+@_both_views("column", _fresh)
 def column_privileges(ctx: VirtualContext) -> Iterator[Record]:
     """Rights on columns: those on the whole table, and their own."""
-    for relation, place in _relations(ctx):
-        whole = list(_granted(ctx, grants_of(relation), relation.owner, COLUMN_RIGHTS))
-        for column in relation.columns:
-            if column.dropped or column.hidden:
-                continue
-            own = _granted(ctx, relation.column_acls.get(column.id, ()), relation.owner)
-            for record in {tuple(r.items()): r for r in (*whole, *own)}.values():
-                yield {**place, **record, "column_name": column.name}
+    for relation, whole in _relations(ctx, COLUMN_RIGHTS):
+        table = name_of(ctx, "table", relation)
+        for column in columns_of(relation):
+            own = _granted(ctx, relation.column_acls.get(column.id, ()), relation.owner) if is_listed(relation) else ()
+            for record in (*whole, *(one for one in own if one not in whole)):
+                yield {**table, **record, "column_name": column.name}
 
 
-@rows_of("role_routine_grants", INFORMATION)
-@rows_of("routine_privileges", INFORMATION)
+@_both_views("routine", _fresh)
 def routine_privileges(ctx: VirtualContext) -> Iterator[Record]:
     """EXECUTE on functions and procedures."""
-    name = ctx.snapshot.database.name
-    for routine, _ in ctx.snapshot.routines:
-        schema = schema_name(ctx, routine.schema_id)
-        for record in _granted(ctx, grants_of(routine), routine.owner):
-            yield {
-                **record,
-                "specific_catalog": name,
-                "specific_schema": schema,
-                "specific_name": f"{routine.name}_{routine.id}",
-                "routine_catalog": name,
-                "routine_schema": schema,
-                "routine_name": routine.name,
-            }
+    for schema, row, own in procs(ctx):
+        if own is not None:
+            records = _granted(ctx, grants_of(own), own.owner)
+        else:
+            few = callers(row, None)
+            roles = (0, SUPERUSER) if few is None else few.roles
+            records = _granted(ctx, [Grant(role, "X", SUPERUSER) for role in roles], SUPERUSER)
+        names = routine_names(ctx, schema, row.proname, row.oid)
+        yield from (names | record for record in records)
 
 
-@rows_of("role_usage_grants", INFORMATION)
-@rows_of("usage_privileges", INFORMATION)
-def usage_privileges(ctx: VirtualContext) -> Iterator[Record]:
-    """USAGE of sequences and domains."""
-    objects: list[Sequence | Domain] = [*ctx.snapshot.sequences(), *ctx.snapshot.domains()]
-    for found in objects:
-        for record in _granted(ctx, grants_of(found), found.owner, "U"):
-            yield {
-                **record,
-                "object_catalog": ctx.snapshot.database.name,
-                "object_schema": schema_name(ctx, found.schema_id),
-                "object_name": found.name,
-                "object_type": type(found).__name__.upper(),
-            }
+def _usage(ctx: VirtualContext, found: Sequence | Domain, kind: str) -> Iterator[Record]:
+    for record in _granted(ctx, grants_of(found), found.owner, "U"):
+        yield {**record, **name_of(ctx, "object", found), "object_type": kind}
+
+
+@_both_views("usage", _kept)
+def collation_privileges(ctx: VirtualContext) -> Iterator[Record]:
+    """Everybody may use each collation."""
+    for found in listed_collations(ctx):
+        for record in _granted(ctx, [Grant(0, "U", found.owner)], found.owner):
+            yield {**record, **name_of(ctx, "object", found), "object_type": "COLLATION"}
+
+
+@_both_views("usage", of_types)
+def domain_privileges(ctx: VirtualContext, found: UserType) -> Iterable[Record]:
+    """USAGE of a domain."""
+    return _usage(ctx, found, "DOMAIN") if isinstance(found, Domain) else ()
+
+
+@_both_views("usage", partial(_kept, by_relation=True))
+def sequence_privileges(ctx: VirtualContext) -> Iterator[Record]:
+    """USAGE of sequences."""
+    return (record for found in ctx.snapshot.sequences() for record in _usage(ctx, found, "SEQUENCE"))
+
+
+def _type_usage(ctx: VirtualContext, found: Listed | CompositeType) -> Iterator[Record]:
+    owner = SUPERUSER if isinstance(found, VirtualTable) else found.owner
+    for record in _granted(ctx, grants_of(found) if isinstance(found, CompositeType) else defaults("T", owner), owner):
+        yield {**record, **name_of(ctx, "udt", found), "privilege_type": "TYPE USAGE"}
+
+
+@_both_views("udt", of_types)
+def composite_privileges(ctx: VirtualContext, found: UserType) -> Iterable[Record]:
+    """USAGE of a composite type."""
+    return _type_usage(ctx, found) if isinstance(found, CompositeType) else ()
+
+
+@_both_views("udt", _kept)
+def catalog_row_privileges(ctx: VirtualContext) -> Iterator[Record]:
+    """USAGE of the row types of catalog tables."""
+    return (record for table in ctx.snapshot.virtual.values() for record in _type_usage(ctx, table))
+
+
+@_both_views("udt", partial(_kept, by_relation=True))
+def row_privileges(ctx: VirtualContext) -> Iterator[Record]:
+    """USAGE of the row types of other relations, materialized views among them."""
+    for relation in ctx.snapshot.relations():
+        if isinstance(relation, Table | View):
+            yield from _type_usage(ctx, relation)
 
 
 @rows_of("pg_default_acl")

@@ -1,4 +1,4 @@
-"""information_schema: columns and column_column_usage.
+"""information_schema: columns, attributes and column_column_usage.
 
 Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 """
@@ -9,79 +9,92 @@ from collections.abc import Iterator
 from typing import Any
 
 from shardforge.sql.bind.dml.view_columns import writable_events
-from shardforge.sql.catalog.descriptors import Column, Sequence, Table, View
-from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
+from shardforge.sql.catalog.descriptors import (
+    Column,
+    CompositeType,
+    Sequence,
+    Table,
+    UserType,
+    View,
+    fields_of,
+)
+from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
+from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import Definitions, columns_in
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
-from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
-from shardforge.sql.virtual.information_types import collation_facts, facts_below, type_facts
+from shardforge.sql.virtual.audience import (
+    AUDIENCE,
+    holders,
+    owners,
+    users,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, rows_of
+from shardforge.sql.virtual.information_objects import (
+    Listed,
+    columns_of,
+    name_of,
+    of_relations,
+    of_types,
+    yes_no,
+)
+from shardforge.sql.virtual.information_types import collation_facts, collation_of, facts_below, type_facts, type_names
 from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.sql.virtual.listings import schema_name
 
 
-@kept_rows_of("columns", INFORMATION)
-def columns(ctx: VirtualContext) -> Iterator[Record]:
-    """The columns of the catalog's own tables and views."""
-    database = ctx.snapshot.database.name
-    for (schema, name), virtual in ctx.snapshot.virtual.items():
-        for column in virtual.columns:
-            yield _column(ctx, database, schema, name, virtual, column, None)
+@of_relations("columns")
+def columns(ctx: VirtualContext, relation: Listed) -> Iterator[Record]:
+    """The columns of a table or view."""
+    table = name_of(ctx, "table", relation)
+    for column in columns_of(relation):
+        record: Record = {
+            **table,
+            "column_name": column.name,
+            **_facts(ctx, column),
+            "is_self_referencing": "NO",
+            "is_identity": yes_no(column.identity),
+            "identity_cycle": "NO",
+            "is_generated": "ALWAYS" if column.generated is not None else "NEVER",
+            "is_updatable": yes_no(isinstance(relation, Table)),
+            AUDIENCE: users(ctx, relation, COLUMN_RIGHTS, column.id),
+        }
+        if isinstance(relation, Table):
+            record.update(_expressions(relation, column))
+        elif isinstance(relation, View):
+            record["is_updatable"] = yes_no({"u", "d"} <= writable_events(ctx.snapshot, relation, [column.name]))
+            record["column_default"] = column.default and Printed(Reader.visible, column.default)
+        if column.identity and (sequence := ctx.snapshot.identity_sequence(relation.id, column.id)) is not None:
+            record.update(_identity(column, sequence))
+        yield record
 
 
-@kept_rows_of("columns", INFORMATION, by_relation=True)
-def user_columns(ctx: VirtualContext) -> Iterator[Record]:
-    """The columns of the tables and views that users have made."""
-    database = ctx.snapshot.database.name
-    for relation in ctx.snapshot.relations():
-        if not isinstance(relation, (Table, View)) or (isinstance(relation, Table) and relation.query is not None):
-            continue
-        schema = schema_name(ctx, relation.schema_id)
-        for column in relation.columns:
-            if not column.dropped and not column.hidden:
-                sequence = ctx.snapshot.identity_sequence(relation.id, column.id) if column.identity else None
-                record = _column(ctx, database, schema, relation.name, relation, column, sequence)
-                if {"u", "d"} <= writable_events(ctx.snapshot, relation, [column.name]):
-                    record["is_updatable"] = "YES"
-                yield record
+@of_types("attributes")
+def attributes(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
+    """The attributes of a composite type. One of a domain names that domain, and has the sizes of the type below."""
+    for column in fields_of(found) if isinstance(found, CompositeType) else ():
+        yield {
+            **_facts(ctx, column),
+            **type_names(ctx, column.domain or column.type_oid, "attribute_udt"),
+            **name_of(ctx, "udt", found),
+            "attribute_name": column.name,
+            "is_derived_reference_attribute": "NO",
+            AUDIENCE: holders(found, "U"),
+        }
 
 
-def _column(
-    ctx: VirtualContext,
-    database: str,
-    schema: str,
-    name: str,
-    relation: Table | View | VirtualTable,
-    column: Column,
-    sequence: Sequence | None,
-) -> Record:
-    is_table = isinstance(relation, Table)
-    record: Record = {
-        "table_catalog": database,
-        "table_schema": schema,
-        "table_name": name,
-        "column_name": column.name,
+def _facts(ctx: VirtualContext, column: Column) -> Record:
+    return {
         "ordinal_position": column.id,
+        "dtd_identifier": str(column.id),
         "is_nullable": yes_no(not column.not_null),
         **_type_of(ctx, column),
-        "dtd_identifier": str(column.id),
-        "is_self_referencing": "NO",
-        "is_identity": yes_no(column.identity),
-        "identity_cycle": "NO",
-        "is_generated": "ALWAYS" if column.generated is not None else "NEVER",
-        "is_updatable": yes_no(is_table),
     }
-    if isinstance(relation, Table):
-        record.update(_expressions(relation, column))
-    if sequence is not None:
-        record.update(_identity(column, sequence))
-    return record
 
 
 def _type_of(ctx: VirtualContext, column: Column) -> Record:
     """The column's type and collation. A column of a domain shows the type below it, and the domain besides."""
     domain = ctx.snapshot.domain_by_id(column.domain) if column.domain else None
-    collation = collation_facts(ctx, column.collation or ("" if domain is None else domain.collation))
+    collation = collation_facts(ctx, collation_of(ctx, column))
     if domain is None or column.domain != domain.id:
         return type_facts(ctx, column.domain or column.type_oid, column.typmod) | collation
     return {
@@ -131,4 +144,5 @@ def column_column_usage(ctx: VirtualContext) -> Iterator[Record]:
                         "table_name": table.name,
                         "column_name": names[used],
                         "dependent_column": column.name,
+                        AUDIENCE: owners(table),
                     }

@@ -8,16 +8,34 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import Column, Domain, Table, UserType
+from shardforge.sql.catalog.descriptors import (
+    Check,
+    Column,
+    Domain,
+    Table,
+    UserType,
+)
+from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each
+from shardforge.sql.virtual.audience import (
+    AUDIENCE,
+    BEYOND_SELECT,
+    holders,
+    owners,
+    users,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of
 from shardforge.sql.virtual.constraints import referenced_index
-from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
-from shardforge.sql.virtual.kept_rows import Divided, Printed
+from shardforge.sql.virtual.information_objects import (
+    Listed,
+    of_relations,
+    of_types,
+    yes_no,
+)
+from shardforge.sql.virtual.kept_rows import Printed
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.relations import visible_indexes
 
@@ -30,7 +48,7 @@ _ACTIONS: Final = {
 }
 
 
-def _place(ctx: VirtualContext, table: Table, prefix: str) -> Record:
+def _place(ctx: VirtualContext, table: Table | Domain, prefix: str) -> Record:
     return {
         f"{prefix}_catalog": ctx.snapshot.database.name,
         f"{prefix}_schema": schema_name(ctx, table.schema_id),
@@ -55,6 +73,7 @@ def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
             "is_deferrable": "NO",
             "initially_deferred": "NO",
             "enforced": "YES",
+            AUDIENCE: users(ctx, table, BEYOND_SELECT),
         }
         for index in visible_indexes(table):
             if index.constraint and not index.exclusion:
@@ -100,6 +119,7 @@ def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
                         **common,
                         "constraint_name": index.name,
                         "column_name": names[part.column_id],
+                        AUDIENCE: users(ctx, table, COLUMN_RIGHTS, part.column_id),
                         "ordinal_position": position,
                     }
         for key in table.foreign_keys:
@@ -114,6 +134,7 @@ def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
                     "column_name": names[column_id],
                     "ordinal_position": position,
                     "position_in_unique_constraint": order.index(target_id) + 1 if order else None,
+                    AUDIENCE: users(ctx, table, COLUMN_RIGHTS, column_id),
                 }
 
 
@@ -137,42 +158,27 @@ def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
                 "match_option": "FULL" if key.match_full else "NONE",
                 "update_rule": _ACTIONS[key.on_update],
                 "delete_rule": _ACTIONS[key.on_delete],
+                AUDIENCE: holders(table, BEYOND_SELECT),
             }
 
 
-@kept_rows_of("check_constraints", INFORMATION, by_relation=True)
-def check_constraints(ctx: VirtualContext) -> Iterator[Record]:
-    """CHECK constraints, and NOT NULL in their form."""
-    for table in ctx.snapshot.tables():
-        place = _place(ctx, table, "constraint")
-        for check in table.checks:
-            clause = Printed(_clause, table, check.expression)
-            yield {**place, "constraint_name": check.name, "check_clause": clause}
-        for name, column in _not_null(ctx, table):
-            yield {**place, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
+@of_types("check_constraints")
+@of_relations("check_constraints")
+def check_constraints(ctx: VirtualContext, found: Listed | UserType) -> Iterator[Record]:
+    """The CHECK constraints of a table or domain, and NOT NULL in their form."""
+    if isinstance(found, Table | Domain):
+        table = found if isinstance(found, Table) else None
+        common = {**_place(ctx, found, "constraint"), AUDIENCE: owners(found)}
+        for check in found.checks:
+            yield {**common, "constraint_name": check.name, "check_clause": Printed(_clause, table, check)}
+        for name, column in () if table is None else _not_null(ctx, table):
+            yield {**common, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
 
 
-@kept_rows_of_each("check_constraints", Divided.BY_TYPE, INFORMATION)
-def domain_checks(ctx: VirtualContext, domain: UserType) -> Iterator[Record]:
-    """The checks of a domain."""
-    if isinstance(domain, Domain):
-        for check in domain.checks:
-            yield {
-                "constraint_catalog": ctx.snapshot.database.name,
-                "constraint_schema": schema_name(ctx, domain.schema_id),
-                "constraint_name": check.name,
-                "check_clause": Printed(_clause, None, check.expression),
-            }
-
-
-@kept_rows_of("check_constraints", INFORMATION)
-def information_domain_checks(ctx: VirtualContext) -> Iterator[Record]:
-    """The checks of the domains of information_schema."""
-    return (record for domain in INFORMATION_DOMAINS for record in domain_checks(ctx, domain))
-
-
-def _clause(reader: Reader, table: Table | None, text: str) -> str:
-    return f"({reader.visible(text) if table is None else Definitions(reader).expression(table, text)})"
+def _clause(reader: Reader, table: Table | None, check: Check) -> str:
+    text = check.expression
+    text = reader.visible(text) if table is None else Definitions(reader).expression(table, text)
+    return f"({text}){' NO INHERIT' * check.no_inherit}{' NOT VALID' * (not check.validated)}"
 
 
 def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int, ...]]]:
@@ -206,6 +212,7 @@ def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
                 "column_name": names[column_id],
                 **_place(ctx, owner, "constraint"),
                 "constraint_name": name,
+                AUDIENCE: owners(table),
             }
 
 
@@ -219,4 +226,5 @@ def constraint_table_usage(ctx: VirtualContext) -> Iterator[Record]:
                 "table_name": table.name,
                 **_place(ctx, owner, "constraint"),
                 "constraint_name": name,
+                AUDIENCE: owners(table),
             }

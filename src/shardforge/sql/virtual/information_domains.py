@@ -13,8 +13,11 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, reader_of, rows_of, wanted_schemas
-from shardforge.sql.virtual.information_tables import INFORMATION
+from shardforge.sql.virtual.audience import (
+    AUDIENCE,
+    holders,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, reader_of, rows_of, wanted_schemas
 from shardforge.sql.virtual.information_types import collation_facts, facts_below
 from shardforge.sql.virtual.listings import schema_name
 
@@ -44,6 +47,7 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
             **collation_facts(ctx, domain.collation or ("C" if domain.type_oid == oids.NAME else "")),
             "domain_default": None if domain.default is None else reader_of(ctx).visible(domain.default),
             "dtd_identifier": "1",
+            AUDIENCE: holders(domain, "U"),
         }
 
 
@@ -63,6 +67,7 @@ def domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
                 "domain_name": domain.name,
                 "is_deferrable": "NO",
                 "initially_deferred": "NO",
+                AUDIENCE: holders(domain, "U"),
             }
 
 
@@ -76,4 +81,5 @@ def user_defined_types(ctx: VirtualContext) -> Iterator[Record]:
             "user_defined_type_name": composite.name,
             "user_defined_type_category": "STRUCTURED",
             "is_instantiable": "YES",
+            AUDIENCE: holders(composite, "U"),
         }

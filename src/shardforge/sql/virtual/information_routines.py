@@ -10,12 +10,33 @@ from functools import cache, partial
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Routine, Sequence, Table, View
+from shardforge.sql.catalog.descriptors import (
+    SUPERUSER,
+    Routine,
+    Sequence,
+    Table,
+    View,
+)
+from shardforge.sql.catalog.guarded_functions import may_call
 from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.roles import MONITOR
 from shardforge.sql.catalog.routines import INPUT_MODES, row_of
 from shardforge.sql.catalog.typenames import relations_named, routines_named
-from shardforge.sql.virtual.base import Record, reader_of, rows_of, wanted_schemas
-from shardforge.sql.virtual.information_tables import INFORMATION, yes_no
+from shardforge.sql.virtual.audience import (
+    AUDIENCE,
+    Audience,
+    acts_as,
+    holders,
+    owners,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, reader_of, rows_of, wanted_schemas
+from shardforge.sql.virtual.information_objects import (
+    is_listed,
+    name_of,
+    named,
+    specific_name,
+    yes_no,
+)
 from shardforge.sql.virtual.information_types import type_names
 from shardforge.sql.virtual.listings import schema_name
 
@@ -23,8 +44,8 @@ _KINDS: Final = {"f": "FUNCTION", "p": "PROCEDURE"}
 _MODES: Final = {"i": "IN", "v": "IN", "o": "OUT", "t": "OUT", "b": "INOUT"}
 
 
-def _procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
-    """(schema, row of pg_proc) of the routines of PostgreSQL, of the database's extensions, and of its users."""
+def built_in_procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
+    """(schema, row of pg_proc) of the routines of PostgreSQL and of the database's extensions."""
     sources = {"": "pg_catalog", pgdata.INFORMATION_SCHEMA: INFORMATION}
     sources |= {extension.name: schema_name(ctx, extension.schema_id) for extension in ctx.snapshot.extensions}
     built_in: list[tuple[str, Iterable[pgdata.ProcRow]]] = [
@@ -34,8 +55,13 @@ def _procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow]]:
     for schema, rows in built_in:
         if ctx.wanted is None or schema in ctx.wanted[1]:
             yield from ((schema, row) for row in rows)
+
+
+def procs(ctx: VirtualContext) -> Iterator[tuple[str, pgdata.ProcRow, Routine | None]]:
+    """(schema, row of pg_proc, descriptor) of the built-in routines, and of those of users."""
+    yield from ((schema, row, None) for schema, row in built_in_procs(ctx))
     for routine in _wanted_routines(ctx):
-        yield schema_name(ctx, routine.schema_id), row_of(routine, declared=True)
+        yield schema_name(ctx, routine.schema_id), row_of(routine, declared=True), routine
 
 
 def _wanted_routines(ctx: VirtualContext) -> Iterator[Routine]:
@@ -43,34 +69,34 @@ def _wanted_routines(ctx: VirtualContext) -> Iterator[Routine]:
     return (routine for schema in wanted_schemas(ctx) for routine in ctx.snapshot.routines.of_schema(schema.id))
 
 
-def _named(ctx: VirtualContext, prefix: str, schema: str, name: str) -> Record:
-    return {f"{prefix}_catalog": ctx.snapshot.database.name, f"{prefix}_schema": schema, f"{prefix}_name": name}
+def callers(row: pgdata.ProcRow, own: Routine | None) -> Audience | None:
+    """Those who own a routine or may call it. None stands for everybody."""
+    if own is not None:
+        return holders(own, "X")
+    if may_call(row.proname, ()):
+        return None
+    return Audience((SUPERUSER, MONITOR) if may_call(row.proname, (MONITOR,)) else (SUPERUSER,))
 
 
-def _specific_name(name: str, oid: int) -> str:
-    suffix = f"_{oid}"
-    return name.encode()[: 63 - len(suffix)].decode(errors="ignore") + suffix
-
-
-def _identity(ctx: VirtualContext, schema: str, name: str, oid: int) -> Record:
-    return _named(ctx, "specific", schema, _specific_name(name, oid)) | _named(ctx, "routine", schema, name)
+def routine_names(ctx: VirtualContext, schema: str, name: str, oid: int) -> Record:
+    """The columns that name a routine."""
+    return named(ctx, "specific", schema, specific_name(name, oid)) | named(ctx, "routine", schema, name)
 
 
 @rows_of("routines", INFORMATION)
 def routines(ctx: VirtualContext) -> Iterator[Record]:
     """Functions, procedures and aggregates."""
     result_of = cache(partial(type_names, ctx, prefix="type_udt"))
-    for schema, row in _procs(ctx):
-        known = ctx.snapshot.routines.get(row.oid)
-        own = None if known is None else known.routine
+    for schema, row, own in procs(ctx):
+        source = "" if own is not None and own.standard_body else row.prosrc
         procedure = row.prokind == "p"
         yield {
-            **_identity(ctx, schema, row.proname, row.oid),
+            **routine_names(ctx, schema, row.proname, row.oid),
             **({} if procedure else result_of(row.prorettype)),
             "routine_type": _KINDS.get(row.prokind),
             "dtd_identifier": None if procedure else "0",
             "routine_body": "SQL" if row.prolang == "sql" else "EXTERNAL",
-            "routine_definition": "" if own is not None and own.standard_body else row.prosrc,
+            "routine_definition": source if acts_as(ctx, own.owner if own else SUPERUSER) else None,
             "external_name": row.prosrc if row.prolang == "c" else None,
             "external_language": row.prolang.upper(),
             "parameter_style": "GENERAL",
@@ -82,6 +108,7 @@ def routines(ctx: VirtualContext) -> Iterator[Record]:
             "security_type": "DEFINER" if own is not None and own.security_definer else "INVOKER",
             "as_locator": "NO",
             "is_udt_dependent": "NO",
+            AUDIENCE: callers(row, own),
         }
 
 
@@ -90,12 +117,14 @@ def parameters(ctx: VirtualContext) -> Iterator[Record]:
     """The parameters of every routine, and the columns of RETURNS TABLE."""
     type_of = cache(partial(type_names, ctx))
     visible = reader_of(ctx).visible
-    for schema, row in _procs(ctx):
-        specific = _named(ctx, "specific", schema, _specific_name(row.proname, row.oid))
+    for schema, row, own in procs(ctx):
+        specific = named(ctx, "specific", schema, specific_name(row.proname, row.oid))
+        specific[AUDIENCE] = callers(row, own)
         types = row.proallargtypes or row.proargtypes
         modes = row.proargmodes or ("i",) * len(types)
         inputs = [place for place, mode in enumerate(modes) if mode in INPUT_MODES]
-        defaults = dict(zip(reversed(inputs), reversed(row.defaults), strict=False))
+        shown = row.defaults if acts_as(ctx, own.owner if own else SUPERUSER) else ()
+        defaults = dict(zip(reversed(inputs), reversed(shown), strict=False))
         for place, (type_oid, mode) in enumerate(zip(types, modes, strict=True)):
             yield {
                 **specific,
@@ -116,7 +145,7 @@ def parameters(ctx: VirtualContext) -> Iterator[Record]:
 def _own(ctx: VirtualContext) -> Iterator[tuple[Routine, Record]]:
     """The routines of users, each with the columns that name it."""
     for routine in _wanted_routines(ctx):
-        yield routine, _identity(ctx, schema_name(ctx, routine.schema_id), routine.name, routine.id)
+        yield routine, routine_names(ctx, schema_name(ctx, routine.schema_id), routine.name, routine.id)
 
 
 def _defaults(routine: Routine) -> str:
@@ -138,7 +167,8 @@ def routine_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
             known = ctx.snapshot.routines.get(oid)
             if known is not None and known.routine.kind in _KINDS:
                 schema = schema_name(ctx, known.routine.schema_id)
-                yield identity | _named(ctx, "routine", schema, _specific_name(known.routine.name, oid))
+                called = named(ctx, "routine", schema, specific_name(known.routine.name, oid))
+                yield {**identity, **called, AUDIENCE: owners(known.routine)}
 
 
 @rows_of("routine_sequence_usage", INFORMATION)
@@ -147,7 +177,7 @@ def routine_sequence_usage(ctx: VirtualContext) -> Iterator[Record]:
     for routine, identity in _own(ctx):
         for used in _relations_used(ctx, routine):
             if isinstance(used, Sequence):
-                yield identity | _named(ctx, "sequence", schema_name(ctx, used.schema_id), used.name)
+                yield {**identity, **name_of(ctx, "sequence", used), AUDIENCE: owners(used)}
 
 
 @rows_of("routine_table_usage", INFORMATION)
@@ -155,8 +185,8 @@ def routine_table_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The tables and views that a routine names there."""
     for routine, identity in _own(ctx):
         for used in _relations_used(ctx, routine):
-            if not isinstance(used, Sequence):
-                yield identity | _named(ctx, "table", schema_name(ctx, used.schema_id), used.name)
+            if is_listed(used):
+                yield {**identity, **name_of(ctx, "table", used), AUDIENCE: owners(used)}
 
 
 @rows_of("routine_column_usage", INFORMATION)
@@ -165,7 +195,6 @@ def routine_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     for routine, identity in _own(ctx):
         for oid, column_id in routine.uses.columns if routine.uses else ():
             used = ctx.snapshot.relation_by_id(oid)
-            if isinstance(used, Table | View):
+            if is_listed(used):
                 name = next(column.name for column in used.columns if column.id == column_id)
-                table = _named(ctx, "table", schema_name(ctx, used.schema_id), used.name)
-                yield {**identity, **table, "column_name": name}
+                yield {**identity, **name_of(ctx, "table", used), "column_name": name, AUDIENCE: owners(used)}

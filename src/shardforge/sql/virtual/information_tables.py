@@ -9,23 +9,29 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.sql.bind.dml.view_columns import writable_events
-from shardforge.sql.catalog.descriptors import Role, Table, View
-from shardforge.sql.catalog.privileges import access_of
-from shardforge.sql.catalog.relations import VirtualContext, is_of_other_session
+from shardforge.sql.catalog.descriptors import Role, Table
+from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.stored.printer import Style, view_text
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of, wanted_schemas
+from shardforge.sql.virtual.audience import (
+    ANY_RIGHT,
+    AUDIENCE,
+    acts_as,
+    holders,
+    users,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, reader_of, rows_of, wanted_schemas
+from shardforge.sql.virtual.information_objects import (
+    Listed,
+    name_of,
+    of_relations,
+    yes_no,
+)
 from shardforge.sql.virtual.listings import owner_name, schema_name
 from shardforge.sql.virtual.roles import listed_roles
 
-INFORMATION: Final = "information_schema"
 _PRECISION: Final = {21: (16, 2, 0), 23: (32, 2, 0), 20: (64, 2, 0)}
-
-
-def yes_no(value: object) -> str:
-    """The standard's boolean."""
-    return "YES" if value else "NO"
 
 
 @rows_of("information_schema_catalog_name", INFORMATION)
@@ -38,58 +44,35 @@ def catalog_name(ctx: VirtualContext) -> Iterator[Record]:
 def schemata(ctx: VirtualContext) -> Iterator[Record]:
     """Schemas."""
     for schema in wanted_schemas(ctx):
+        is_own = schema.temporary_session and schema.name in ctx.search_path
         yield {
             "catalog_name": ctx.snapshot.database.name,
             "schema_name": schema.name,
             "schema_owner": owner_name(ctx, schema.owner),
+            AUDIENCE: None if is_own else holders(schema, "UC"),
         }
 
 
-@kept_rows_of("tables", INFORMATION)
-def tables(ctx: VirtualContext) -> Iterator[Record]:
-    """The catalog's own tables and views."""
-    database = ctx.snapshot.database.name
-    for (schema, name), virtual in ctx.snapshot.virtual.items():
-        yield {
-            "table_catalog": database,
-            "table_schema": schema,
-            "table_name": name,
-            "table_type": "BASE TABLE" if virtual.kind == "r" else "VIEW",
-            "is_insertable_into": "NO",
-            "is_typed": "NO",
-        }
-
-
-@kept_rows_of("tables", INFORMATION, by_relation=True)
-def user_tables(ctx: VirtualContext) -> Iterator[Record]:
-    """The tables and views that users have made."""
-    database = ctx.snapshot.database.name
-    for relation in ctx.snapshot.relations():
-        if isinstance(relation, View) or (isinstance(relation, Table) and relation.query is None):
-            temporary = bool(relation.temporary_session)
-            is_table = isinstance(relation, Table)
-            kind = ("LOCAL TEMPORARY" if temporary else "BASE TABLE") if is_table else "VIEW"
-            yield {
-                "table_catalog": database,
-                "table_schema": schema_name(ctx, relation.schema_id),
-                "table_name": relation.name,
-                "table_type": kind,
-                "is_insertable_into": yes_no("i" in writable_events(ctx.snapshot, relation)),
-                **_type_of_table(ctx, relation),
-                "commit_action": "PRESERVE" if temporary and is_table else None,
-            }
-
-
-def _type_of_table(ctx: VirtualContext, relation: Table | View) -> Record:
-    found = ctx.snapshot.type_by_id(relation.of_type) if isinstance(relation, Table) and relation.of_type else None
-    if found is None:
-        return {"is_typed": "NO"}
-    return {
-        "is_typed": "YES",
-        "user_defined_type_catalog": ctx.snapshot.database.name,
-        "user_defined_type_schema": schema_name(ctx, found.schema_id),
-        "user_defined_type_name": found.name,
+@of_relations("tables")
+def tables(ctx: VirtualContext, relation: Listed) -> Iterator[Record]:
+    """Tables and views."""
+    if isinstance(relation, VirtualTable):
+        is_table, is_temporary, takes_rows = relation.kind == "r", False, False
+    else:
+        is_table, is_temporary = isinstance(relation, Table), bool(relation.temporary_session)
+        takes_rows = "i" in writable_events(ctx.snapshot, relation)
+    yield {
+        **name_of(ctx, "table", relation),
+        "table_type": "LOCAL TEMPORARY" if is_temporary else "BASE TABLE" if is_table else "VIEW",
+        "is_insertable_into": yes_no(takes_rows),
+        **_type_of_table(ctx, relation),
+        AUDIENCE: users(ctx, relation, ANY_RIGHT),
     }
+
+
+def _type_of_table(ctx: VirtualContext, relation: Listed) -> Record:
+    found = ctx.snapshot.type_by_id(relation.of_type) if isinstance(relation, Table) and relation.of_type else None
+    return {"is_typed": "NO"} if found is None else {"is_typed": "YES", **name_of(ctx, "user_defined_type", found)}
 
 
 @rows_of("views", INFORMATION)
@@ -101,59 +84,22 @@ def views(ctx: VirtualContext) -> Iterator[Record]:
             "table_catalog": ctx.snapshot.database.name,
             "table_schema": schema_name(ctx, view.schema_id),
             "table_name": view.name,
-            "view_definition": view_text(reader_of(ctx), view, Style()),
+            "view_definition": view_text(reader_of(ctx), view, Style()) if acts_as(ctx, view.owner) else None,
             "check_option": view.check_option.upper() or "NONE",
             "is_updatable": yes_no({"u", "d"} <= events),
             "is_insertable_into": yes_no("i" in events),
             "is_trigger_updatable": yes_no(view.fires_instead("u")),
             "is_trigger_deletable": yes_no(view.fires_instead("d")),
             "is_trigger_insertable_into": yes_no(view.fires_instead("i")),
+            AUDIENCE: users(ctx, view, ANY_RIGHT),
         }
-
-
-@rows_of("view_table_usage", INFORMATION)
-def view_table_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The relations that each view uses."""
-    database = ctx.snapshot.database.name
-    for view in ctx.snapshot.views():
-        for oid in view.depends_on:
-            used = ctx.snapshot.relation_by_id(oid)
-            if isinstance(used, (Table, View)):
-                yield {
-                    "view_catalog": database,
-                    "view_schema": schema_name(ctx, view.schema_id),
-                    "view_name": view.name,
-                    "table_catalog": database,
-                    "table_schema": schema_name(ctx, used.schema_id),
-                    "table_name": used.name,
-                }
-
-
-@rows_of("view_column_usage", INFORMATION)
-def view_column_usage(ctx: VirtualContext) -> Iterator[Record]:
-    """The columns that each view uses."""
-    database = ctx.snapshot.database.name
-    for view in ctx.snapshot.views():
-        for oid, column_id in view.depends_on_columns:
-            used = ctx.snapshot.table_by_id(oid)
-            if used is not None:
-                yield {
-                    "view_catalog": database,
-                    "view_schema": schema_name(ctx, view.schema_id),
-                    "view_name": view.name,
-                    "table_catalog": database,
-                    "table_schema": schema_name(ctx, used.schema_id),
-                    "table_name": used.name,
-                    "column_name": next(c.name for c in used.columns if c.id == column_id),
-                }
 
 
 @rows_of("sequences", INFORMATION)
 def sequences(ctx: VirtualContext) -> Iterator[Record]:
-    """Sequences that are not an identity column's own, and that the user owns or has a right on."""
-    access = ctx.access
+    """Sequences that are not an identity column's own."""
     for s in ctx.snapshot.sequences():
-        if s.identity or is_of_other_session(ctx, s) or not (access is None or access.owns(s) or access.has(s, "Urw")):
+        if s.identity:
             continue
         precision, radix, scale = _PRECISION[s.type_oid]
         yield {
@@ -169,6 +115,7 @@ def sequences(ctx: VirtualContext) -> Iterator[Record]:
             "maximum_value": str(s.maximum),
             "increment": str(s.increment),
             "cycle_option": yes_no(s.cycle),
+            AUDIENCE: users(ctx, s, "Urw"),
         }
 
 
@@ -180,8 +127,7 @@ def enabled_roles(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _roles_of_user(ctx: VirtualContext) -> list[Role]:
-    access = access_of(ctx.snapshot, ctx.snapshot.role_named(ctx.settings.user))
-    return [role for role in listed_roles(ctx) if access is None or role.id in access.roles]
+    return [role for role in listed_roles(ctx) if acts_as(ctx, role.id)]
 
 
 @rows_of("applicable_roles", INFORMATION)
@@ -194,3 +140,9 @@ def applicable_roles(ctx: VirtualContext) -> Iterator[Record]:
                 "role_name": owner_name(ctx, oid),
                 "is_grantable": yes_no(oid in role.admin_of),
             }
+
+
+@rows_of("administrable_role_authorizations", INFORMATION)
+def administrable_role_authorizations(ctx: VirtualContext) -> Iterator[Record]:
+    """Those memberships that have the admin option."""
+    return (record for record in applicable_roles(ctx) if record["is_grantable"] == "YES")

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.sql.catalog.collations import own_oid
-from shardforge.sql.catalog.descriptors import Domain
+from shardforge.sql.catalog.descriptors import Column, Domain
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.types import oids
@@ -52,6 +52,17 @@ def _located(ctx: VirtualContext, oid: int) -> tuple[str, str, bool]:
     return (schema, "", False) if found is None else (schema, found.name, bool(found.element) and found.length == -1)
 
 
+def element_type(ctx: VirtualContext, oid: int) -> int:
+    """The type of an array's elements; 0 for a type that is no array."""
+    if ctx.snapshot.type_by_id(oid) is not None:
+        return oid - 1 if oid % 2 else 0
+    relation = ctx.snapshot.parts.row_types.get(oid)
+    if relation is not None:
+        return 0 if oid == relation.type_oid else relation.type_oid
+    found = find_type(oid)
+    return found.element if found is not None and found.length == -1 else 0
+
+
 def type_facts(ctx: VirtualContext, oid: int, typmod: int) -> Record:
     """The names of a type, with its length or precision."""
     return type_names(ctx, oid) | _sizes(oid, typmod)
@@ -86,6 +97,12 @@ def _sizes(oid: int, typmod: int) -> Record:
         digits, fields = typmod & 0xFFFF, format_type(oid, typmod).partition(" ")[2]
         return {"datetime_precision": 6 if digits == 0xFFFF else digits, "interval_type": fields.upper() or None}
     return {}
+
+
+def collation_of(ctx: VirtualContext, column: Column) -> str:
+    """The collation of a column: its own, or else that of its type."""
+    domain = ctx.snapshot.domain_by_id(column.domain) if column.domain else None
+    return column.collation or (domain.collation if domain else "") or ("C" if column.type_oid == oids.NAME else "")
 
 
 def collation_facts(ctx: VirtualContext, kept: str) -> Record:

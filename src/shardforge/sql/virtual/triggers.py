@@ -1,4 +1,4 @@
-"""pg_trigger and information_schema.triggers."""
+"""pg_trigger and the views of information_schema about triggers."""
 
 from __future__ import annotations
 
@@ -11,8 +11,17 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.trigger_functions import function_name
 from shardforge.sql.catalog.typenames import extension_name, routine_name
 from shardforge.sql.stored.triggers import type_bits
-from shardforge.sql.virtual.base import Record, kept_rows_of, reader_of, rows_of
+from shardforge.sql.virtual.audience import (
+    AUDIENCE,
+    BEYOND_SELECT,
+    acts_as,
+    users,
+)
+from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, reader_of, rows_of
 from shardforge.sql.virtual.indexes import vector
+from shardforge.sql.virtual.information_objects import (
+    named,
+)
 from shardforge.sql.virtual.listings import schema_name
 
 _EVENTS = {"i": "INSERT", "d": "DELETE", "u": "UPDATE"}
@@ -47,7 +56,7 @@ def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
             }
 
 
-@rows_of("triggers", "information_schema")
+@rows_of("triggers", INFORMATION)
 def triggers(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each trigger and event."""
     name = ctx.snapshot.database.name
@@ -57,6 +66,7 @@ def triggers(ctx: VirtualContext) -> Iterator[Record]:
         alike: Counter[tuple[str, bool, str]] = Counter()
         for trigger in sorted(table.triggers, key=lambda t: t.name):
             arguments = ", ".join(map(quote_literal, trigger.arguments))
+            condition = trigger.condition if acts_as(ctx, table.owner) else None
             for event in trigger.events:
                 if event in _EVENTS:
                     kind = (event, trigger.row, trigger.timing)
@@ -70,13 +80,31 @@ def triggers(ctx: VirtualContext) -> Iterator[Record]:
                         "event_object_schema": schema,
                         "event_object_table": table.name,
                         "action_order": alike[kind],
-                        "action_condition": None if trigger.condition is None else visible(trigger.condition),
+                        "action_condition": None if condition is None else visible(condition),
                         "action_statement": f"EXECUTE FUNCTION {_function(ctx, trigger)}({arguments})",
                         "action_orientation": "ROW" if trigger.row else "STATEMENT",
                         "action_timing": _TIMINGS[trigger.timing],
                         "action_reference_old_table": trigger.old_table or None,
                         "action_reference_new_table": trigger.new_table or None,
+                        AUDIENCE: users(ctx, table, BEYOND_SELECT),
                     }
+
+
+@rows_of("triggered_update_columns", INFORMATION)
+def triggered_update_columns(ctx: VirtualContext) -> Iterator[Record]:
+    """The columns of UPDATE OF."""
+    for table in ctx.snapshot.triggered():
+        schema, names = schema_name(ctx, table.schema_id), {column.id: column.name for column in table.columns}
+        for trigger in table.triggers:
+            for column_id in trigger.columns:
+                yield {
+                    **named(ctx, "trigger", schema, trigger.name),
+                    "event_object_catalog": ctx.snapshot.database.name,
+                    "event_object_schema": schema,
+                    "event_object_table": table.name,
+                    "event_object_column": names[column_id],
+                    AUDIENCE: users(ctx, table, "awx", column_id),
+                }
 
 
 def _function(ctx: VirtualContext, trigger: Trigger) -> str:

@@ -351,12 +351,16 @@ def pg_range(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
+def listed_collations(ctx: VirtualContext) -> Iterator[Collation]:
+    """The collations that the database's version of PostgreSQL could have."""
+    version = ctx.snapshot.database.postgresql_version
+    return (found for found in objects(ctx.snapshot, Collation) if NEWER.get(found.id, 0) <= version)
+
+
 @kept_rows_of("pg_collation")
 def pg_collation(ctx: VirtualContext) -> Iterator[Record]:
     """Collations."""
-    for found in objects(ctx.snapshot, Collation):
-        if NEWER.get(found.id, 0) > ctx.snapshot.database.postgresql_version:
-            continue
+    for found in listed_collations(ctx):
         is_icu, is_libc = found.provider == "i", found.provider == "c"
         yield {
             "oid": found.id,

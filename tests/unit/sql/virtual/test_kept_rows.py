@@ -52,8 +52,13 @@ CHANGES = [
     "DROP TABLE p0",
     "INSERT INTO t{a} DEFAULT VALUES; ANALYZE t{a}",
 ]
-LARGE = ("pg_proc", "pg_collation", "pg_description", "pg_attribute", "columns")
+LARGE = (
+    *("pg_proc", "pg_collation", "pg_description", "pg_attribute", "columns", "column_udt_usage", "element_types"),
+    *("collations", "usage_privileges", "udt_privileges", "column_domain_usage"),
+)
 """PostgreSQL's own rows make these slow to compare, so they are compared less often."""
+TWINS = ("data_type_privileges", "collation_character_set_applicability", "role_usage_grants", "role_udt_grants")
+"""Each of these is made by the functions of a large one."""
 
 
 def compare(session: Session, random: Random) -> None:
@@ -63,7 +68,7 @@ def compare(session: Session, random: Random) -> None:
     for name in Parts.__slots__:
         assert getattr(snapshot.parts, name) == getattr(parts, name), name
     for table in virtual_tables()[15].values():
-        if table.find is None or random.random() < (0.85 if table.name in LARGE else 0.3):
+        if table.find is None or table.name in TWINS or random.random() < (0.85 if table.name in LARGE else 0.3):
             continue
         fresh = list(table.rows(context))
         for relations in (None, snapshot.relations_by_id):

@@ -28,6 +28,11 @@ ONE_TABLE = {
     "row type": "SELECT (SELECT array_agg(a.attname ORDER BY a.attnum) FROM pg_attribute a JOIN pg_class c"
     " ON a.attrelid = c.oid WHERE c.reltype = t.oid AND a.attnum > 0) FROM pg_type t WHERE t.oid = 'm.t5'::regtype",
     "standard": "SELECT column_name FROM information_schema.columns WHERE table_name = 't5' AND table_schema = 'm'",
+    "elements": "SELECT column_name, e.data_type FROM information_schema.columns c"
+    " LEFT JOIN information_schema.element_types e ON (object_schema, object_name, collection_type_identifier)"
+    " = (table_schema, table_name, c.dtd_identifier) WHERE table_name = 't5'",
+    "grants": "SELECT privilege_type FROM information_schema.table_privileges WHERE table_name = 't5'"
+    " UNION ALL SELECT privilege_type FROM information_schema.udt_privileges WHERE udt_name = 't5'",
 }
 WHOLE = {
     "conrelid =": "conrelid IS NOT DISTINCT FROM",
@@ -44,12 +49,12 @@ WHOLE = {
 async def test_one_table_among_many(session: Session, name: str) -> None:
     sql = ONE_TABLE[name]
     await run(session, "CREATE SCHEMA m")
-    counts = []
+    counts, columns = [], "id serial PRIMARY KEY, tags text[], v int DEFAULT 3 UNIQUE"
     for first, last in ((0, 20), (20, 120)):
         await run(session, "BEGIN")
         for number in range(first, last):
             parent = f"REFERENCES m.t{number - 1}" if number else ""
-            await run(session, f"CREATE TABLE m.t{number} (id serial PRIMARY KEY, v int DEFAULT 3 UNIQUE {parent})")
+            await run(session, f"CREATE TABLE m.t{number} ({columns} {parent})")
         await run(session, "COMMENT ON TABLE m.t5 IS 'five'")
         await run(session, "COMMIT")
         await run(session, sql)
@@ -78,6 +83,22 @@ async def test_the_tables_are_listed_as_they_are_now(one: Session, two: Session)
     await run(two, "CREATE TABLE d (i int)")
     assert await run(one, names) == [("a d",)]
     assert await calls(run(one, names)) < 1.1 * work
+
+
+async def test_only_its_session_sees_a_temporary_table_in_information_schema(one: Session, two: Session) -> None:
+    await run(one, "CREATE TEMP TABLE t (id serial PRIMARY KEY, tags text[])")
+    await run(one, "CREATE TEMP VIEW v AS TABLE t")
+    await run(one, "CREATE TRIGGER g BEFORE UPDATE OF id ON t EXECUTE FUNCTION suppress_redundant_updates_trigger()")
+    views = {
+        "table": "tables columns views table_constraints key_column_usage",
+        "trigger": "triggers triggered_update_columns",
+        "object": "element_types",
+        "sequence": "sequences",
+    }
+    for prefix, names in views.items():
+        for view in names.split():
+            sql = f"SELECT count(*) > 0 FROM information_schema.{view} WHERE {prefix}_schema LIKE 'pg_temp%'"
+            assert (await run(one, sql), await run(two, sql)) == ([(True,)], [(False,)]), view
 
 
 async def test_a_subquery_makes_the_rows_of_a_catalog_table_once(session: Session) -> None:

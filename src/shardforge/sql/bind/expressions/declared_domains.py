@@ -9,6 +9,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Call, Const, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.json.record import POPULATING
 from shardforge.sql.types import oids
@@ -62,6 +63,6 @@ def _common(scope: Scope, values: tuple[Expression, ...]) -> int:
 def _of_column(scope: Scope, number: tree.ColumnId) -> int:
     column = next((level.own[number] for level in scope.levels() if number in level.own), None)
     table = None if column is None else scope.shared.catalog.relation_by_id(column.table)
-    if column is None or not isinstance(table, Table):
+    if column is None or not isinstance(table, Table | VirtualTable):
         return 0
     return next((own.domain for own in table.columns if own.id == column.attnum), 0)

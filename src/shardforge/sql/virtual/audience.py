@@ -1,0 +1,80 @@
+"""Who sees a row of information_schema.
+
+Kept rows are shared by all sessions. So each row names its audience, and a scan leaves out those of others.
+Source: PostgreSQL 15, chapter 37 of the manual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.rights import FOR_SUPERUSERS
+from shardforge.sql.catalog.descriptors import SUPERUSER, Sequence, Table, View
+from shardforge.sql.catalog.privileges import OWNER_RIGHTS, Access, Securable, column_rights
+from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
+from shardforge.sql.catalog.roles import READ_ALL_DATA
+
+AUDIENCE: Final = "(audience)"
+"""The key of a record's audience. Everybody sees a record that has none."""
+ANY_RIGHT: Final = OWNER_RIGHTS["r"]
+BEYOND_SELECT: Final = ANY_RIGHT.replace("r", "")
+
+
+class Audience(NamedTuple):
+    """Those who have the rights of one of the `roles`, or one of the `rights` on an object."""
+
+    roles: tuple[int, ...]
+    found: Securable | None = None
+    rights: str = ""
+    column: int = 0
+    """The column whose own rights count too; 0: those of any column do."""
+    temporary_schema: str = ""
+    """Only the session that has this schema sees the row."""
+
+    def includes(self, access: Access) -> bool:
+        """Whether a role is among them."""
+        found = self.found
+        if not access.roles.isdisjoint(self.roles) or (found is not None and access.has(found, self.rights)):
+            return True
+        if not isinstance(found, Table | View) or not found.column_acls:
+            return False
+        columns = [self.column] if self.column else [column.id for column in found.columns if not column.dropped]
+        return any(not column_rights(found, column, access.roles).isdisjoint(self.rights) for column in columns)
+
+
+def owners(found: Securable) -> Audience:
+    """Those who have the rights of an object's owner."""
+    return Audience((found.owner,))
+
+
+def holders(found: Securable, rights: str) -> Audience:
+    """The owners of an object, and those with one of these rights on it."""
+    return Audience((found.owner,), found, rights)
+
+
+def users(
+    ctx: VirtualContext, relation: Table | View | Sequence | VirtualTable, rights: str, column: int = 0
+) -> Audience | None:
+    """`holders` of a relation or a column. A temporary one is hidden from other sessions."""
+    if isinstance(relation, VirtualTable):
+        return Audience((SUPERUSER, READ_ALL_DATA)) if relation.name in FOR_SUPERUSERS else None
+    schema = ctx.snapshot.qualified_name(relation)[0] if relation.temporary_session else ""
+    return Audience((relation.owner,), relation, rights, column, schema)
+
+
+def acts_as(ctx: VirtualContext, role: int) -> bool:
+    """Whether the current user has the rights of a role. Only owners are shown the texts of definitions."""
+    access = ctx.access
+    return access is None or role in access.roles
+
+
+def seen_by(ctx: VirtualContext, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+    """The rows that a session sees, without the audience that each ends with."""
+    access, path = ctx.access, ("", *ctx.search_path)
+    for row in rows:
+        audience: Audience | None = row[-1]
+        if audience is None or (audience.temporary_schema in path and (access is None or audience.includes(access))):
+            yield row[:-1]
+        yield_point()
