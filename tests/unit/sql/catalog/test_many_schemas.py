@@ -133,7 +133,13 @@ async def test_ddl_and_questions_cost_the_same_among_4_and_30_schemas() -> None:
 
 async def test_a_search_by_schema_finds_what_a_filter_passes(session: Session) -> None:
     await add_tenants(session, range(2))
-    await run(session, "CREATE FUNCTION f(i int) RETURNS int RETURN i")
+    await run_script(
+        session,
+        """CREATE FUNCTION f(i int) RETURNS int RETURN i; CREATE VIEW calls AS SELECT f(1);
+        CREATE TABLE uses (i serial CHECK (f(i) > 0), tags text[], answer information_schema.yes_or_no);
+        CREATE FUNCTION reads() RETURNS bigint RETURN (SELECT i + nextval('uses_i_seq') FROM uses);
+        CREATE TRIGGER g BEFORE UPDATE OF i ON uses EXECUTE FUNCTION suppress_redundant_updates_trigger()""",
+    )
     await run_script(session, "INSERT INTO a (v) VALUES (1); ANALYZE a; CREATE TEMPORARY TABLE a (i int UNIQUE)")
     searches = [("pg_class", "pg_table_is_visible(oid)"), ("pg_type", "pg_type_is_visible(oid)")]
     searches += [("pg_index", "pg_table_is_visible(indexrelid)"), ("pg_namespace", "nspname IN ('s1', 'x', NULL)")]
