@@ -358,6 +358,13 @@ class SqlConfig:
         "true or false",
         "Whether superusers may make functions in Python. Such a function may do what the node's user may.",
     )
+    extension_directory: str = key(
+        "",
+        values.text,
+        "the path of a folder",
+        "The folder with the control files and scripts of extensions in plain SQL. Empty: only the built-in ones.",
+        RELOAD,
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -116,6 +116,7 @@ class Incarnation:
             store=store,
             catalog=catalog,
             clock=clock,
+            blocking=blocking,
             telemetry=telemetry,
             random=environment.random,
             plans=PlanCache(plans_max(config), plan_copies_max(config)),

@@ -217,6 +217,7 @@ class StaleReads:
             store=store,
             catalog=self._catalog,
             clock=self._clock,
+            blocking=self._services.blocking,
             telemetry=self._telemetry,
             random=self._random,
             plans=PlanCache(plans_max(self._live.now), plan_copies_max(self._live.now)),

@@ -13,6 +13,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from shardforge.ids import TableId
+from shardforge.sql.catalog.extensions import Extension as Extension
 from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.indexes import Index as Index
 from shardforge.sql.catalog.indexes import IndexColumn as IndexColumn
@@ -459,17 +460,6 @@ RowType: TypeAlias = Table | View | CompositeType
 def fields_of(row: RowType) -> tuple[Column, ...]:
     """The fields that values of a row type have."""
     return tuple(column for column in row.columns if not column.dropped and not column.hidden)
-
-
-class Extension(msgspec.Struct, frozen=True):
-    """An extension that a database has: its objects' rows are those of `pgdata`, their schema is this one."""
-
-    id: int
-    name: str
-    schema_id: int
-    version: str
-    owner: int = 10
-    comment: str | None = None
 
 
 class Routine(msgspec.Struct, frozen=True):

@@ -1,16 +1,20 @@
 """The extensions of one database, and which names mean their objects.
 
-What an extension consists of is the same everywhere, and known to `pgdata`; a database says only that it has it, and in
-which schema. Stored text spells such an object by its oid (`STORED_EXTENSION`), so no search path changes its meaning.
+What a built-in extension consists of is known to `pgdata`; a database says only that it has it, and in which schema.
+Stored text spells such an object by its oid (`STORED_EXTENSION`), so no search path changes its meaning. An extension
+from files consists of ordinary objects.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Extension
+from shardforge.sql.catalog.grants import Grant
+from shardforge.versions import ClusterVersion, Declared
 
 STORED_EXTENSION: Final = "pg_catalog.extension_"
 STORED_NEWER: Final = "pg_catalog.newer_"
@@ -19,6 +23,45 @@ EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
 """The names of all sources of functions and operators, but for `pgdata.NEWER`."""
 STORED: Final = EVERY - {"intarray"}
 """The sources that a bare name in stored text may mean. intarray would hide built-in operators such as `@>`."""
+_NEW: Final = Declared(ClusterVersion.V0_6, copied=True)
+
+
+class InitialPrivileges(msgspec.Struct, frozen=True):
+    """The access list that an extension has given an object, or one of its columns."""
+
+    oid: int
+    column: int
+    acl: tuple[Grant, ...]
+
+
+class Extension(msgspec.Struct, frozen=True):
+    """An extension that a database has."""
+
+    id: int
+    name: str
+    schema_id: int
+    version: str
+    owner: int = 10
+    comment: str | None = None
+    from_files: Annotated[bool, _NEW] = False
+    """If so, the next three fields keep what its control file has said. Otherwise it is built in."""
+    relocatable: Annotated[bool, _NEW] = False
+    requires: Annotated[tuple[str, ...], _NEW] = ()
+    no_relocate: Annotated[tuple[str, ...], _NEW] = ()
+    members: Annotated[tuple[int, ...], _NEW] = ()
+    dumped: Annotated[tuple[tuple[int, str], ...], _NEW] = ()
+    """The member tables and sequences whose contents belong in a dump, each with a WHERE clause or an empty text."""
+    privileges: Annotated[tuple[InitialPrivileges, ...], _NEW] = ()
+
+    @property
+    def is_relocatable(self) -> bool:
+        """Whether it can move to another schema."""
+        return self.relocatable if self.from_files else pgdata.extensions()[self.name].relocatable
+
+    @property
+    def required(self) -> tuple[str, ...]:
+        """The names of the extensions that it needs."""
+        return self.requires if self.from_files else pgdata.extensions()[self.name].requires
 
 
 class Extensions:
@@ -50,8 +93,8 @@ class Extensions:
         return Extensions(others if extension is None else (*others, extension))
 
     def inside(self, schema_ids: Iterable[int]) -> frozenset[str]:
-        """The names of those whose objects are in one of the schemas."""
+        """The names of the built-in ones whose objects are in one of the schemas."""
         if not self._by_id:
             return frozenset()
         wanted = set(schema_ids)
-        return frozenset(extension.name for extension in self if extension.schema_id in wanted)
+        return frozenset(one.name for one in self if one.schema_id in wanted and not one.from_files)

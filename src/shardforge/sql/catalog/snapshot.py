@@ -163,7 +163,8 @@ class CatalogSnapshot:
         changes = tuple(changes)
         copy = self._copy()
         copy._apply(changes)
-        copy.changes = self.changes + changes
+        again = {one.id for one in changes if one.kind == "extension"}  # a script changes it with each new member
+        copy.changes = (tuple(one for one in self.changes if one.id not in again) if again else self.changes) + changes
         return copy
 
     def advanced(self, changes: Iterable[Change]) -> CatalogSnapshot:

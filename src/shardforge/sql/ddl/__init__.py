@@ -3,7 +3,7 @@
 A session calls `execute_ddl(node, ctx)`, which returns the command tag. `dispatch` finds the function for the parse
 node. `host.DdlContext` is the session's side, and `context.Ddl` holds the statement's locks, changes and names.
 
-    tables/  indexes/  views/  routines/  usertypes/  privileges/      statements, by kind of object
+    tables/  indexes/  views/  routines/  usertypes/  privileges/  extensions/      statements, by kind of object
     drop/         DROP, and the dependencies that it follows
     backfill/     work over a table's rows: index builds and rewrites
 

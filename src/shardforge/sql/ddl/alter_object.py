@@ -16,7 +16,7 @@ from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View, fi
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, IndexRelation
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.databases import rename_database
-from shardforge.sql.ddl.extensions import move_extension
+from shardforge.sql.ddl.extensions.altering import move_extension
 from shardforge.sql.ddl.indexes.create_index import rename_index
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.named_objects import KINDS as NAMED

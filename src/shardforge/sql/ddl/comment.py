@@ -14,7 +14,7 @@ from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.extensions import comment_on_extension
+from shardforge.sql.ddl.extensions.altering import comment_on_extension
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import comment_on_object, name_parts
 from shardforge.sql.ddl.names import (

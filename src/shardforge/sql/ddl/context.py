@@ -52,6 +52,7 @@ from shardforge.sql.ddl.object_locks import (
     newly_named,
 )
 from shardforge.sql.ddl.privileges import ownership
+from shardforge.sql.extensions import members
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
@@ -323,6 +324,7 @@ class Ddl:
         await self._exclude_others(changes)
         changes = tuple(map(self._checked, changes))
         await self._keep_types(changes)
+        changes = await self._with_members(changes)
         self.has_applied = True
         writes: dict[bytes, bytes | None] = {}
         taken: dict[bytes, Descriptor] = {}
@@ -356,6 +358,25 @@ class Ddl:
             else:
                 self.transaction.delete(key)
         self.ctx.catalog = self.catalog.with_changes(changes)
+
+    async def _with_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
+        """Add the changes of the extensions that lose a member, and of the one whose script runs."""
+        steps = [(self.current(one), one.descriptor) for one in changes if one.database_id == self.database_id]
+        gone = {oid for old, new in steps for oid in members.objects_in(old).keys() - members.objects_in(new).keys()}
+        for known in list(self.catalog.extensions) if gone or self.ctx.installing else ():
+            is_running = known.id == self.ctx.installing
+            if not (is_running or members.names_any(known, gone)) or any(one.id == known.id for one in changes):
+                continue
+            if is_running and not known.from_files:
+                changes = tuple(one._replace(descriptor=members.marked(one.descriptor, known)) for one in changes)
+                continue
+            known = await self.lock_type(known, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+            changed = members.without(known, gone) if gone else known
+            for old, new in steps if is_running else ():
+                changed = members.after_step(self.catalog, changed, old, new)
+            if changed != known:
+                changes += (self.change(changed),)
+        return changes
 
     async def _exclude_others(self, changes: Iterable[Change]) -> None:
         """Let nobody else change these objects, or drop the schemas and roles that they begin to name."""

@@ -19,7 +19,8 @@ from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
 from shardforge.sql.ddl.drop.statements import drop
-from shardforge.sql.ddl.extensions import alter_extension, create_extension
+from shardforge.sql.ddl.extensions.altering import alter_members
+from shardforge.sql.ddl.extensions.installing import create_extension, update_extension
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.indexes.create_index import create_index
 from shardforge.sql.ddl.indexes.reindex import reindex
@@ -113,7 +114,8 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "AlterDatabaseSetStmt": alter_database_settings,
     "DropdbStmt": drop_database,
     "CreateExtensionStmt": create_extension,
-    "AlterExtensionStmt": alter_extension,
+    "AlterExtensionStmt": update_extension,
+    "AlterExtensionContentsStmt": alter_members,
     "VacuumStmt": vacuum,
     "CheckPointStmt": checkpoint,
     "ClusterStmt": cluster,
@@ -125,7 +127,6 @@ _STATEMENTS: Final[dict[str, Run]] = {
 
 _REFUSED: Final = {
     "AlterEventTrigStmt": "ALTER EVENT TRIGGER",
-    "AlterExtensionContentsStmt": "ALTER EXTENSION ... ADD or DROP",
     "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",
     "AlterForeignServerStmt": "ALTER SERVER",
     "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",

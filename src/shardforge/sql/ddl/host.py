@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog.descriptors import (
+    Role,
     Table,
 )
 from shardforge.sql.catalog.privileges import Access
@@ -15,6 +17,7 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.extensions.folder import Folder
 from shardforge.txn.coordinator import Transaction
 
 if TYPE_CHECKING:
@@ -103,6 +106,17 @@ class DdlContext(Protocol):
 
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
         """Let the table's owner be the current user meanwhile, and keep the owner's code from changing the session."""
+        ...
+
+    @property
+    def extensions(self) -> Folder: ...
+    @property
+    def installing(self) -> int:
+        """The oid of the extension whose script runs, or 0."""
+        ...
+
+    async def run_script(self, extension: int, file: str, text: str, path: Sequence[str], role: Role | None) -> None:
+        """Run a script of an extension with a search path, and as another role if one is given."""
         ...
 
     async def sessions_left(self, database: str) -> int:

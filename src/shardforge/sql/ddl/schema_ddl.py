@@ -15,6 +15,7 @@ from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import checked_name
 from shardforge.sql.ddl.views.query import DependentViews
 
@@ -34,17 +35,26 @@ async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
     assert name is not None, "the grammar wants a name or a role"
     name = checked_name(name)
     _check_name(name)
-    if ddl.catalog.schema_by_name(name) is not None:
+    if (known := ddl.catalog.schema_by_name(name)) is not None:
         if not node.get("if_not_exists"):
             raise QueryError(f'schema "{name}" already exists', "42P06")
+        check_reusable(ddl, known)
         ddl.notice(f'schema "{name}" already exists, skipping', "42P06")
         return "CREATE SCHEMA"
-    await ddl.put(Schema(await ddl.new_oid(), name, ddl.database_id, owner))
+    await new_schema(ddl, name, owner)
     ddl.inside = (name,)
     for element in sorted(node.get("schemaElts", []), key=lambda found: _ORDER.index(_kind(found))):
         await run(ddl, _placed(element, name))
     ddl.inside = ()
     return "CREATE SCHEMA"
+
+
+async def new_schema(ddl: Ddl, name: str, owner: int) -> Schema:
+    """Make an empty schema. Raises: 42939, 42501."""
+    _check_name(name)
+    schema = Schema(await ddl.new_oid(), checked_name(name), ddl.database_id, owner)
+    await ddl.put(schema)
+    return schema
 
 
 def _kind(element: Node) -> str:

@@ -199,6 +199,7 @@ _OTHER_OBJECTS: Final = {
     "AlterDatabaseStmt": "dbname options",
     "AlterDomainStmt": "typeName name def missing_ok subtype=(T|N|O|C|X|V)",
     "AlterEnumStmt": "typeName oldVal newVal newValNeighbor newValIsAfter skipIfNewValExists",
+    "AlterExtensionContentsStmt": "extname action objtype object",
     "AlterExtensionStmt": "extname options",
     "AlterFunctionStmt": "objtype func:ObjectWithArgs actions",
     "AlterObjectSchemaStmt": "objectType relation:RangeVar object newschema missing_ok",

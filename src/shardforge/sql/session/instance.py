@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.ids import TxnId
-from shardforge.ports import Clock, Upstreams
+from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.jobs import Job
 from shardforge.scheduler.waiting import Tasks
@@ -67,6 +67,7 @@ class Instance:
     store: Store | StaleStore
     catalog: CatalogStore
     clock: Clock
+    blocking: Blocking
     telemetry: Telemetry
     random: random.Random
     plans: PlanCache

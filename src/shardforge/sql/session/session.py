@@ -26,6 +26,7 @@ from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.passwords import system_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.extensions.altering import include_in_dumps
 from shardforge.sql.ddl.restored_statistics import restore_column, restore_relation
 from shardforge.sql.execute.host import PlannedPartition
 from shardforge.sql.execute.reshaping import run_undescribed
@@ -175,6 +176,10 @@ class Session(TransactionControl):
         ddl = Ddl(SessionDdl(self))
         with self.transaction().as_of_now():
             return await (restore_column(ddl, arguments) if of_column else restore_relation(ddl, arguments))
+
+    async def include_in_dumps(self, relation: int, condition: str) -> None:
+        """Carry out pg_extension_config_dump."""
+        await include_in_dumps(Ddl(SessionDdl(self)), relation, condition)
 
     # ------------------------------------------------------------ running
 

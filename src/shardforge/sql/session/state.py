@@ -81,6 +81,8 @@ class SessionState(Process):
         self.notices: list[tuple[str, DatabaseError]] = []
         self.muted = False
         """Whether notices are dropped. They cannot be taken back later: a statement sends them when it waits."""
+        self.installing = 0
+        """The oid of the extension whose script runs. The client gets only its warnings meanwhile."""
         self.backends = Backends(instance)
         self.statements = Statements(instance)
         self.statistics = Statistics(instance)
@@ -219,7 +221,7 @@ class SessionState(Process):
 
     def notice(self, severity: str, sqlstate: str, message: str, **fields: Any) -> None:
         """Queue a notice for the client; `fields` are those of an error."""
-        if not self.muted:
+        if not self.muted and (not self.installing or severity in ("WARNING", "INFO")):
             self.notices.append((severity, QueryError(message, sqlstate, **fields)))
 
     def context(self, names: Names | None = None) -> ExecContext:

@@ -22,7 +22,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import descriptors as d
 from shardforge.sql.catalog import named_objects as named
 from shardforge.sql.catalog.collations import own_oid, renumbered
-from shardforge.sql.catalog.extensions import STORED_EXTENSION
+from shardforge.sql.catalog.extensions import STORED_EXTENSION, InitialPrivileges
 from shardforge.sql.catalog.grants import DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.operator_classes import class_of
@@ -343,7 +343,8 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     },
     d.RangeType: _SECURABLE | {"subtype": _USE, "difference": _USE},
     d.CompositeType: _SECURABLE | {"columns": _every(_PART)},
-    d.Extension: _OBJECT,
+    d.Extension: _OBJECT | {"members": _some(_LINK), "dumped": _some(_item(0, _LINK)), "privileges": _some(_PART)},
+    InitialPrivileges: {"oid": _LINK, "acl": _some(_PART)},
     d.Routine: _SECURABLE
     | {
         "source": _body,

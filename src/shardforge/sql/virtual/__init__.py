@@ -24,6 +24,7 @@ _MODULES = (
     "constraints",
     "databases",
     "dependencies",
+    "extensions",
     "functions",
     "grants",
     "indexes",

@@ -1,21 +1,13 @@
-"""pg_database, pg_namespace, pg_tablespace, pg_extension, pg_db_role_setting."""
+"""pg_database, pg_namespace, pg_tablespace, pg_db_role_setting."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
-from msgspec.structs import replace
-
-from shardforge.sql import pgdata
 from shardforge.sql.catalog.privileges import OPEN_SCHEMAS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of, wanted_schemas
-from shardforge.sql.virtual.relations import NAMESPACE
-
-_PLPGSQL: Final = "PL/pgSQL procedural language"
 
 
 @rows_of("pg_database")
@@ -55,74 +47,11 @@ def pg_namespace(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
-@rows_of("pg_init_privs")
-def pg_init_privs(ctx: VirtualContext) -> Iterator[Record]:
-    """The initial privileges of schemas. pg_dump leaves out those that are unchanged."""
-    for name in OPEN_SCHEMAS:
-        schema = ctx.snapshot.schema_by_name(name)
-        if schema is not None:
-            acl = list_text(ctx.snapshot, grants_of(replace(schema, acl=None)))
-            yield {"objoid": schema.id, "classoid": NAMESPACE, "objsubid": 0, "privtype": "i", "initprivs": acl}
-
-
 @rows_of("pg_tablespace")
 def pg_tablespace(ctx: VirtualContext) -> Iterator[Record]:
     """PostgreSQL's two; there are no others."""
     yield {"oid": 1663, "spcname": "pg_default", "spcowner": 10}
     yield {"oid": 1664, "spcname": "pg_global", "spcowner": 10}
-
-
-@rows_of("pg_extension")
-def pg_extension(ctx: VirtualContext) -> Iterator[Record]:
-    """plpgsql, in name, and what CREATE EXTENSION made."""
-    yield {
-        "oid": 13559,
-        "extname": "plpgsql",
-        "extowner": 10,
-        "extnamespace": PG_CATALOG,
-        "extrelocatable": False,
-        "extversion": "1.0",
-    }
-    for extension in ctx.snapshot.extensions:
-        yield {
-            "oid": extension.id,
-            "extname": extension.name,
-            "extowner": extension.owner,
-            "extnamespace": extension.schema_id,
-            "extrelocatable": pgdata.extensions()[extension.name].relocatable,
-            "extversion": extension.version,
-        }
-
-
-@rows_of("pg_available_extensions")
-def pg_available_extensions(ctx: VirtualContext) -> Iterator[Record]:
-    """The extensions that CREATE EXTENSION accepts."""
-    yield {"name": "plpgsql", "default_version": "1.0", "installed_version": "1.0", "comment": _PLPGSQL}
-    for known in pgdata.extensions().values():
-        installed = ctx.snapshot.extensions.named(known.name)
-        yield {
-            "name": known.name,
-            "default_version": known.version,
-            "installed_version": None if installed is None else installed.version,
-            "comment": known.comment,
-        }
-
-
-@rows_of("pg_available_extension_versions")
-def pg_available_extension_versions(ctx: VirtualContext) -> Iterator[Record]:
-    """One version of each extension."""
-    for known in pgdata.extensions().values():
-        yield {
-            "name": known.name,
-            "version": known.version,
-            "installed": ctx.snapshot.extensions.named(known.name) is not None,
-            "superuser": True,
-            "trusted": known.trusted,
-            "relocatable": known.relocatable,
-            "schema": None,
-            "requires": Array(known.requires) if known.requires else None,
-            "comment": known.comment,
-        }
 
 
 @rows_of("pg_db_role_setting")

@@ -28,6 +28,8 @@ from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below, types_named
+from shardforge.sql.extensions.built_in import PLPGSQL_OID
+from shardforge.sql.extensions.members import objects_by_oid
 from shardforge.sql.stored.definitions import columns_in
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
@@ -35,6 +37,7 @@ from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
+from shardforge.sql.virtual.extensions import CATALOGS
 from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.relations import (
     ACCESS_METHOD,
@@ -217,10 +220,10 @@ def extension_depends(ctx: VirtualContext) -> Iterator[Record]:
     for extension in ctx.snapshot.extensions:
         yield _depends(EXTENSION, extension.id, NAMESPACE, extension.schema_id, "n")
         yield from _members(extension)
-        for name in pgdata.extensions()[extension.name].requires:
-            required = ctx.snapshot.extensions.named(name)
-            if required is not None:
-                yield _depends(EXTENSION, extension.id, EXTENSION, required.id, "n")
+        for oid, member in objects_by_oid(ctx.snapshot, extension.members).items():
+            yield _depends(CATALOGS[type(member)], oid, EXTENSION, extension.id, "e")
+        for required in map(ctx.snapshot.extensions.named, extension.required):
+            yield _depends(EXTENSION, extension.id, EXTENSION, PLPGSQL_OID if required is None else required.id, "n")
         for domain in ctx.snapshot.domains():
             if domain.extension == extension.name:
                 yield _depends(TYPE, domain.id, EXTENSION, extension.id, "e")

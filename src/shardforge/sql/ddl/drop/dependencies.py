@@ -292,17 +292,15 @@ class Dependents:
                 self._of_object(found)
 
     def _of_extension(self, extension: Extension) -> None:
-        """Follow the dependents of a type, function or dictionary of an extension."""
-        for function in filter(None, [trigger_function(extension.name)]):  # it has the extension's name
-            self._of_routine(function)
+        """Follow the dependents of an extension, and of its objects with fixed oids."""
         for other in self._catalog.extensions:
-            if extension.name in pgdata.extensions()[other.name].requires and other.id not in self._plan.extensions:
+            if extension.name in other.required and other.id not in self._plan.extensions:
                 self._plan.extensions[other.id] = other
                 self._plan.reports.append((f"extension {other.name}", f"extension {extension.name}"))
-                self._of_extension(other)
-        for domain in self._mentions.domains_of_extension(extension.name):
-            self._plan.types[domain.id] = domain
-            self._of_type(domain)
+        if extension.from_files:
+            return
+        for function in filter(None, [trigger_function(extension.name)]):  # it has the extension's name
+            self._of_routine(function)
         if extension.name == pgdata.extension_of(UNACCENT):
             self._of_template("unaccent")
             self._configurations_with(UNACCENT, self._of_extensions(UNACCENT))

@@ -5,6 +5,7 @@ Source: PostgreSQL 15, src/backend/catalog/dependency.c (reportDependentObjects)
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from shardforge.errors import QueryError
@@ -23,7 +24,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor, StoredRelation
 from shardforge.sql.ddl.context import Ddl
 
 
@@ -48,6 +49,11 @@ class DropPlan:
     rules: dict[int, tuple[Table | View, Rule]] = field(default_factory=dict)
     indexes: dict[int, tuple[Table, Index]] = field(default_factory=dict)
     """The dropped indexes of tables that stay."""
+
+    def descriptors(self) -> Iterator[Descriptor]:
+        """The objects that go as a whole."""
+        for some in (self.relations, self.schemas, self.routines, self.types, self.extensions, self.objects):
+            yield from some.values()
 
     def add_partitions(self, catalog: CatalogSnapshot) -> None:
         """Add those of its tables, at every level: they may refer to others of its tables."""

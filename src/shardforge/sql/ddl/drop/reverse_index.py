@@ -130,17 +130,9 @@ class Mentions:
         """Whether any schema has a type of that name."""
         return bool(self._catalog.types_referring([("name", name)], _in_type))
 
-    def domains_of_extension(self, name: str) -> list[Domain]:
-        """The domains that an extension has brought."""
-        return self._domains([("member", name)])
-
     def domains_over_extension(self, name: str) -> list[Domain]:
         """The domains that use a type or function of an extension."""
         return self._domains([("user", name)])
-
-    def views_of_extension(self, name: str) -> list[View]:
-        """The views that an extension has brought."""
-        return [one for one in self._relations([("member", name)], _of_extensions) if isinstance(one, View)]
 
     def extension_users(self, name: str) -> list[Table | View]:
         """The tables and views that use a type, a function or an operator class of an extension."""
@@ -212,8 +204,7 @@ def _of_extensions(relation: StoredRelation) -> list[tuple[str, str | None]]:
     if isinstance(relation, Table):
         classes = (class_of(index.method, part) for index in relation.indexes[1:] for part in index.columns)
         used += [found.extension for found in classes if found is not None]
-    member = [("member", relation.extension)] if isinstance(relation, View) and relation.extension else []
-    return [*member, *(("user", name) for name in used if name)]
+    return [("user", name) for name in used if name]
 
 
 def _in_type(found: UserType) -> set[object]:
@@ -222,7 +213,6 @@ def _in_type(found: UserType) -> set[object]:
     if isinstance(found, Domain):
         keys.add(found.parent & ~1)
         keys.update(("user", name) for name in map(pgdata.extension_of, below) if name)
-        keys.update([("member", found.extension)] if found.extension else ())
     elif isinstance(found, CompositeType):
         keys.update(field_types(found))
     return keys - {0}

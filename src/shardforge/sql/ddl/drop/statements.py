@@ -6,7 +6,6 @@ Source: PostgreSQL 15, src/backend/commands/dropcmds.c, tablecmds.c (RemoveRelat
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from itertools import chain
 from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
@@ -26,11 +25,12 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.drop.dependencies import Dependents, describe, visible_name
+from shardforge.sql.ddl.drop.dependencies import describe, visible_name
 from shardforge.sql.ddl.drop.if_exists import drop_absent, skipping
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
-from shardforge.sql.ddl.drop.reverse_index import Mentions
-from shardforge.sql.ddl.extensions import dropped_extension
+from shardforge.sql.ddl.extensions.dropping import drop_parts_of, with_dependents
+from shardforge.sql.ddl.extensions.guards import check_droppable
+from shardforge.sql.ddl.extensions.installing import find_extension, is_installed
 from shardforge.sql.ddl.indexes.drop_index import drop_indexes, remove_index
 from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
@@ -225,10 +225,12 @@ async def _drop_types(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) 
 async def _drop_extensions(ddl: Ddl, node: Node, *, cascade: bool, missing_ok: bool) -> None:
     plan = DropPlan()
     for item in node["objects"]:
-        found = dropped_extension(ddl, item["String"]["sval"], missing_ok=missing_ok)
-        if found is not None:
+        name = item["String"]["sval"]
+        if missing_ok and not is_installed(ddl, name):
+            ddl.notice(f'extension "{name}" does not exist, skipping')
+        else:
+            found = find_extension(ddl, name)
             plan.extensions[found.id] = found
-            plan.relations |= {view.id: view for view in Mentions(ddl.catalog).views_of_extension(found.name)}
     names = [f"extension {found.name}" for found in plan.extensions.values()]
     await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
 
@@ -262,8 +264,7 @@ async def _drop_named(ddl: Ddl, node: Node, kind: str, *, cascade: bool, missing
 async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
     """Lock, expand, report and remove. Raises: 2BP01 under RESTRICT when something else depends on it."""
     if ddl.ctx.access is not None:
-        named = (plan.relations, plan.schemas, plan.routines, plan.types, plan.extensions, plan.objects)
-        for found in chain.from_iterable(some.values() for some in named):
+        for found in plan.descriptors():
             ownership.check_dropped(ddl.ctx.access, found)
     with ddl.permitted():  # what depends on them goes, whoever's it is
         await _carry_out(ddl, plan, what, cascade=cascade)
@@ -280,11 +281,9 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
         plan.relations[relation.id] = await ddl.lock_exclusively(relation)
     for named in list(plan.types.values()):
         plan.types[named.id] = await ddl.lock_type(named, TableLockMode.ACCESS_EXCLUSIVE)
-    for extension in list(plan.extensions.values()):
-        plan.extensions[extension.id] = await ddl.lock_type(extension, TableLockMode.ACCESS_EXCLUSIVE)
     for known in list(plan.objects.values()):
         plan.objects[known.id] = await ddl.lock_type(known, TableLockMode.ACCESS_EXCLUSIVE)
-    Dependents(ddl, plan).expand()
+    plan = await with_dependents(ddl, plan, what)
     expanded = ddl.catalog
     plan.objects |= {found.id: found for found in statistics_of(ddl.catalog, plan.relations)}
     settle(ddl, plan, what, cascade=cascade)
@@ -318,6 +317,7 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     check_no_slots(plan.objects.values())
     await unpublish(ddl, publications(ddl.catalog), plan.relations.keys() | plan.schemas.keys())
     await remove(ddl, plan)
+    await drop_parts_of(ddl, plan)
     await drop_operators_in(ddl, plan.schemas)
     await drop_casts_of(ddl, list(plan.types.values()))
     for table, column in plan.columns.values():
@@ -339,6 +339,7 @@ def _partitioned_above(ddl: Ddl, relations: Iterable[StoredRelation]) -> list[Ta
 
 async def remove(ddl: Ddl, plan: DropPlan) -> None:
     """Write the plan: what it removes, and the tables that lose a constraint or a default."""
+    check_droppable(ddl, plan.descriptors(), plan.extensions)
     changes: list[Change] = [ddl.change(r, gone=True) for r in plan.relations.values()]
     changes += [ddl.change(schema, gone=True) for schema in plan.schemas.values()]
     changes += [ddl.change(routine, gone=True) for routine in plan.routines.values()]

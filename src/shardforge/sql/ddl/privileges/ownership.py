@@ -70,13 +70,6 @@ def _check_created(access: Access, new: Descriptor) -> None:
                 raise QueryError(message, "42501")
             return
         access.require(database, "C")
-    elif isinstance(new, Extension):
-        if "C" not in rights_of(database, access.roles):
-            raise QueryError(
-                f'permission denied to create extension "{new.name}"',
-                "42501",
-                hint="Must have CREATE privilege on current database to create this extension.",
-            )
     elif not isinstance(new, Role):
         check_place(access, catalog, new.schema_id)
     if isinstance(new, Database | Schema) or (not isinstance(new, Role) and new.owner not in access.roles):

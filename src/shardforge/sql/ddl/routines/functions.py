@@ -24,6 +24,7 @@ from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, o
 from shardforge.sql.catalog.snapshot import real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
+from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import (
     checked_name,
     schema_or_temporary,
@@ -276,6 +277,7 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         if not replaces:
             raise QueryError(f'function "{routine.name}" already exists with same argument types', "42723")
         _check_replacement(old, routine)
+        check_reusable(ddl, old)
         routine = replace(
             routine, id=old.id, owner=old.owner, acl=old.acl, comment=old.comment, version=old.version + 1
         )

@@ -19,6 +19,7 @@ from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import PG_CATALOG, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.names import shown, split_name, strings
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.aggregates import create_aggregate
@@ -126,6 +127,7 @@ async def drop_operators(ddl: Ddl, node: Node) -> str:
             schema = ddl.catalog.schema_by_id(found[1].schema_id)
             if ddl.ctx.access is None or schema is None or not ddl.ctx.access.owns(schema):
                 _require_owner(ddl, found[1])
+            check_droppable(ddl, [found[1]])
             await _put(ddl, found[0].routine, [o for o in found[0].routine.operators if o.oid != found[1].oid])
     return "DROP OPERATOR"
 
@@ -151,12 +153,17 @@ def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, O
     return None
 
 
-async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
-    """ALTER OPERATOR ... OWNER TO."""
+def altered_operator(ddl: Ddl, target: Node) -> tuple[Known, Operator]:
+    """One of the user's operators, with the function that it calls. Raises: 42883, 42501."""
     found = _find(ddl, target)
     assert found is not None, "a missing one is an error"
-    known, operator = found
-    _require_owner(ddl, operator)
+    _require_owner(ddl, found[1])
+    return found
+
+
+async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
+    """ALTER OPERATOR ... OWNER TO."""
+    known, operator = altered_operator(ddl, target)
     if ddl.ctx.access is not None:
         ownership.check_new_owner(ddl.ctx.access, owner, operator.schema_id)
     await _put(ddl, known.routine, [replace(o, owner=owner) if o is operator else o for o in known.routine.operators])
@@ -164,10 +171,7 @@ async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
 
 async def comment_on_operator(ddl: Ddl, target: Node, text: str | None) -> None:
     """COMMENT ON OPERATOR."""
-    found = _find(ddl, target)
-    assert found is not None, "a missing one is an error"
-    known, operator = found
-    _require_owner(ddl, operator)
+    known, operator = altered_operator(ddl, target)
     await _put(ddl, known.routine, [replace(o, comment=text) if o is operator else o for o in known.routine.operators])
 
 

@@ -17,6 +17,7 @@ from shardforge.sql.catalog.descriptors import Schema, Sharding, Table
 from shardforge.sql.catalog.operator_classes import refuse_index_method
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.indexes.exclusions import with_exclusion
 from shardforge.sql.ddl.indexes.statistics import copy_statistics
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
@@ -140,6 +141,7 @@ async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bo
             return True
     if not skip:
         raise QueryError(f'relation "{name}" already exists', "42P07")
+    check_reusable(ddl, ddl.catalog.relation_in(schema, name))
     ddl.notice(f'relation "{name}" already exists, skipping', "42P07")
     return False
 

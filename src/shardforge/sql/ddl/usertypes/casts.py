@@ -16,6 +16,7 @@ from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.names import split_name, strings
 from shardforge.sql.ddl.routines.functions import candidates, find_routine
 from shardforge.sql.ddl.routines.operators import carrier
@@ -104,6 +105,17 @@ def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
     return routine
 
 
+def altered_cast(ddl: Ddl, node: Node) -> Cast | None:
+    """The user's cast between two types; None for a built-in one. Raises: 42704, 42501."""
+    source, target = _types(ddl, *node["List"]["items"])
+    found = ddl.catalog.routines.casts.get((source, target))
+    if found is None and not _is_fixed(source, target):
+        message = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)} does not exist"
+        raise QueryError(message, "42704")
+    _check_owner(ddl, source, target)
+    return None if found is None else found[1]
+
+
 async def drop_cast(ddl: Ddl, node: Node) -> str:
     """DROP CAST. Raises: 42704, 42501, 2BP01."""
     (item,) = node["objects"]
@@ -118,6 +130,7 @@ async def drop_cast(ddl: Ddl, node: Node) -> str:
         ddl.notice(f"{text} does not exist, skipping")
         return "DROP CAST"
     _check_owner(ddl, source, target)
+    check_droppable(ddl, [found[1]])
     await _without(ddl, found[0].routine, {found[1].oid})
     return "DROP CAST"
 

@@ -15,6 +15,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.usertypes.text_search import option_text
@@ -28,10 +29,11 @@ _OPTIONS: Final = frozenset(
 async def create_collation(ddl: Ddl, node: Node) -> str:
     """CREATE COLLATION."""
     schema, name = creation_place(ddl, strings(node["defnames"]))
-    if ddl.catalog.objects.named(Collation, schema.id, name) is not None:
+    if (known := ddl.catalog.objects.named(Collation, schema.id, name)) is not None:
         message = f'collation "{name}" already exists'
         if not node.get("if_not_exists"):
             raise QueryError(message, "42710")
+        check_reusable(ddl, known)
         ddl.notice(f"{message}, skipping", "42710")
         return "CREATE COLLATION"
     given = _options(node)

@@ -156,10 +156,7 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
         owner = f"{type(row).__name__.lower()} {row.name}"
     else:
         owner = f"type {shown_type(ddl, found.id)}"
-    extension = found.extension if isinstance(found, Domain) else ""
-    if extension:
-        owner = f"extension {extension}"
-    if found is None or found.id != oid or extension:
+    if found is None or found.id != oid:
         raise QueryError(
             f"cannot drop type {what} because {owner} requires it",
             "2BP01",

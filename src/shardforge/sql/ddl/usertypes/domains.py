@@ -42,8 +42,8 @@ _IMPOSSIBLE = {
 }
 
 
-async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
-    """CREATE DOMAIN; `extension`: the one that it belongs to."""
+async def create_domain(ddl: Ddl, node: Node) -> str:
+    """CREATE DOMAIN."""
     schema, name = await creation_place(ddl, strings(node["domainname"]))
     written = type_name(ddl, node["typeName"])
     below = type_by_oid(written.oid)
@@ -66,7 +66,6 @@ async def create_domain(ddl: Ddl, node: Node, extension: str = "") -> str:
         parent=written.domain,
         owner=ddl.owner,
         collation=collation,
-        extension=extension,
     )
     parent = ddl.catalog.domain_by_id(written.domain) if written.domain else None
     if parent is not None:

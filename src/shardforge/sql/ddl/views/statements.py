@@ -16,6 +16,7 @@ from shardforge.ids import TableId
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Column, Schema, View
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import checked_name, creation_schema, strings, temporary_schema
 from shardforge.sql.ddl.tables.definition import output_collation
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, values_follow
@@ -99,6 +100,7 @@ async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> Non
     if not isinstance(old, View):
         raise QueryError(f'"{view.name}" is not a view', "42809")
     old = await ddl.lock_exclusively(old)
+    check_reusable(ddl, old)
     _check_replacement(old, view)
     if old.id in _all_used(ddl, view):
         raise QueryError(f'infinite recursion detected in rules for relation "{view.name}"', "42P17")
@@ -116,6 +118,7 @@ async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> Non
         columns=_with_defaults(view.columns, old.columns),
         triggers=old.triggers,
         rules=old.rules,
+        extension=old.extension,
         version=old.version + 1,
     )
     async with values_follow(ddl, old, view.columns) if len(view.columns) > len(old.columns) else nullcontext():

@@ -79,14 +79,6 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     return None if found is None else index.method in found
 
 
-@implements("pg_available_extensions")
-def pg_available_extensions() -> Iterator[tuple[str, str, str]]:
-    """(name, version, comment) of what CREATE EXTENSION takes."""
-    yield "plpgsql", "1.0", "PL/pgSQL procedural language"
-    for known in pgdata.extensions().values():
-        yield known.name, known.version, known.comment
-
-
 @implements("pg_get_catalog_foreign_keys", context=True)
 def catalog_foreign_keys(context: EvalContext) -> Iterator[tuple[int, Array, int, Array, bool, bool]]:
     """The references between catalog tables: from where, to where, whether by an array, and whether 0 means none."""

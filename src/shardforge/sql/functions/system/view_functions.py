@@ -16,6 +16,7 @@ from shardforge.sql.types.values import Record
 
 _VIEWS: Final = {
     "pg_available_extension_versions": "pg_available_extension_versions",
+    "pg_available_extensions": "pg_available_extensions",
     "pg_cursor": "pg_cursors",
     "pg_get_replication_slots": "pg_replication_slots",
     "pg_hba_file_rules": "pg_hba_file_rules",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Final
@@ -10,14 +11,16 @@ from typing import Final
 from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.workers import Workers
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Role, Table
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.extensions.folder import Folder
 from shardforge.sql.functions.system.other_sessions import check_may_interrupt
 from shardforge.sql.session.ddl.restricted import as_owner
+from shardforge.sql.session.ddl.scripts import run_script
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.statistics.renewal import Renewer
@@ -145,6 +148,21 @@ class SessionDdl:
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
         """Return a context in which code runs as the table's owner, in a security-restricted operation."""
         return as_owner(self.session, table)
+
+    @property
+    def extensions(self) -> Folder:
+        """The extensions that this node can install."""
+        return Folder(self.session.instance.config, self.session.instance.blocking)
+
+    @property
+    def installing(self) -> int:
+        """The oid of the extension whose script runs, or 0."""
+        return self.session.installing
+
+    async def run_script(self, extension: int, file: str, text: str, path: Sequence[str], role: Role | None) -> None:
+        """Run a script of an extension in this transaction."""
+        await run_script(self.session, extension, file, text, path, role)
+        self.transaction.begin_statement()
 
     async def sessions_left(self, database: str) -> int:
         """Return how many other sessions use a database, after a short wait for those that are about to end."""

@@ -18,6 +18,9 @@ from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.ddl.drop.dependencies import describe_operator
+from shardforge.sql.extensions.built_in import PLPGSQL, PLPGSQL_OID
 from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid, view_by_rule
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.types.integers import regoperator_text
@@ -120,6 +123,10 @@ def _function(catalog: ObjectNames, oid: int) -> str | None:
 
 
 def _operator(catalog: ObjectNames, oid: int) -> str | None:
+    for _, operator in catalog.snapshot.routines.operators():
+        if operator.oid == oid:
+            described = describe_operator(catalog.snapshot, operator, catalog.search_path)
+            return visible_types(described, catalog.snapshot, catalog.search_path)
     text = regoperator_text(oid)
     return f"operator {text}" if "(" in text else None
 
@@ -178,7 +185,7 @@ def _database(catalog: ObjectNames, oid: int) -> str | None:
 
 def _extension(catalog: ObjectNames, oid: int) -> str | None:
     found = catalog.snapshot.extensions.get(oid)
-    return _named("extension", None if found is None else found.name)
+    return _named("extension", {PLPGSQL_OID: PLPGSQL}.get(oid) if found is None else found.name)
 
 
 def _language(catalog: ObjectNames, oid: int) -> str | None:

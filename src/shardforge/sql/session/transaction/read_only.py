@@ -42,6 +42,8 @@ _NAMES = {
     "CreatedbStmt": "CREATE DATABASE",
     "DropdbStmt": "DROP DATABASE",
     "CreateExtensionStmt": "CREATE EXTENSION",
+    "AlterExtensionStmt": "ALTER EXTENSION",
+    "AlterExtensionContentsStmt": "ALTER EXTENSION",
     "ReindexStmt": "REINDEX",
     "ClusterStmt": "CLUSTER",
     "CreateTableAsStmt": "CREATE TABLE AS",

@@ -1,0 +1,199 @@
+"""The changes of an extension that need no files: ADD, DROP, SET SCHEMA, COMMENT, and the tables that dumps include.
+
+Source: PostgreSQL 15, ALTER EXTENSION and section 38.17.3.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
+    PUBLIC_SCHEMA,
+    Domain,
+    Extension,
+    Schema,
+    Table,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.routine_parts import Cast, Operator
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Descriptor, StoredRelation
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl import named_objects, names
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.extensions.dropping import locked_members
+from shardforge.sql.ddl.extensions.guards import describe_member
+from shardforge.sql.ddl.extensions.installing import altered_extension
+from shardforge.sql.ddl.privileges import ownership
+from shardforge.sql.ddl.routines.functions import altered_routine
+from shardforge.sql.ddl.routines.operators import altered_operator
+from shardforge.sql.ddl.usertypes.casts import altered_cast
+from shardforge.sql.ddl.usertypes.common import altered_type, is_taken
+from shardforge.sql.ddl.views.query import DependentViews
+from shardforge.sql.extensions import members
+from shardforge.sql.extensions.built_in import PLPGSQL
+from shardforge.sql.extensions.members import Described, Member, oid_of
+
+
+async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:
+    """COMMENT ON EXTENSION."""
+    if name == PLPGSQL:
+        ddl.notice("the comment on extension plpgsql is fixed")
+    else:
+        await ddl.put(replace(await altered_extension(ddl, name, TableLockMode.SHARE_UPDATE_EXCLUSIVE), comment=text))
+
+
+async def include_in_dumps(ddl: Ddl, oid: int, condition: str) -> None:
+    """pg_extension_config_dump. Raises: 0A000 outside a script, 42P01, 55000."""
+    extension, relation = ddl.catalog.extensions.get(ddl.ctx.installing), ddl.catalog.relation_by_id(oid)
+    if extension is None:
+        message = "pg_extension_config_dump() can only be called from an SQL script executed by CREATE EXTENSION"
+        raise QueryError(message, "0A000")
+    if relation is None:
+        raise QueryError(f"OID {oid} does not refer to a table", "42P01")
+    if oid not in extension.members:
+        raise QueryError(f'table "{relation.name}" is not a member of the extension being created', "55000")
+    with ddl.permitted():
+        await ddl.put(replace(extension, dumped=tuple((dict(extension.dumped) | {oid: condition}).items())))
+
+
+# ---- ADD and DROP --------------------------------------------------------------------------------
+
+
+async def alter_members(ddl: Ddl, node: Node) -> str:
+    """ALTER EXTENSION ... ADD or DROP. Raises: 55000, 42P17, 42501."""
+    kind = node["objtype"].removeprefix("OBJECT_")
+    if kind in ("DATABASE", "EXTENSION", "INDEX", "PUBLICATION", "ROLE", "STATISTIC_EXT", "SUBSCRIPTION", "TABLESPACE"):
+        raise QueryError("cannot add an object of this type to an extension", "42P17")
+    extension = await altered_extension(ddl, node["extname"], TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    member = await _locked(ddl, await _find(ddl, node["objtype"], node["object"]))
+    holder, what = members.extension_with(ddl.catalog, member), describe_member(ddl, member)
+    if node["action"] < 0:
+        if holder is None or holder.id != extension.id:
+            raise QueryError(f'{what} is not a member of extension "{extension.name}"', "55000")
+        await ddl.put(members.without(extension, {oid_of(member)}))
+        if isinstance(member, View | Domain) and member.extension:
+            await ddl.put(replace(member, extension=""))
+    elif holder is not None:
+        raise QueryError(f'{what} is already a member of extension "{holder.name}"', "55000")
+    elif isinstance(member, Schema) and member.id == extension.schema_id:
+        message = f'cannot add schema "{member.name}" to extension "{extension.name}"'
+        raise QueryError(f"{message} because the schema contains the extension", "55000")
+    elif members.is_temporary(ddl.catalog, member):
+        raise unsupported("a temporary member of an extension")
+    else:
+        await ddl.put(members.with_member(extension, member))
+    return "ALTER EXTENSION"
+
+
+async def _find(ddl: Ddl, kind: str, target: Node) -> object:
+    if kind in names.KINDS:
+        schema, name = names.split_name(ddl, names.strings(target["List"]["items"]))
+        relation = ddl.catalog.relation(schema, name, ddl.search_path)
+        if relation is None:
+            raise QueryError(f'relation "{names.shown(schema, name)}" does not exist', "42P01")
+        if not names.is_of_kind(relation, kind):
+            raise names.refuse_kind(relation, names.WORDS[kind])
+        return relation
+    if kind in named_objects.KINDS:
+        return object_named(ddl.catalog, named_objects.KINDS[kind], named_objects.name_parts(target), ddl.search_path)
+    match kind:
+        case "OBJECT_TYPE" | "OBJECT_DOMAIN":
+            wanted = Domain if kind == "OBJECT_DOMAIN" else None
+            return await altered_type(ddl, names.strings(target["TypeName"]["names"]), wanted)
+        case "OBJECT_FUNCTION" | "OBJECT_PROCEDURE" | "OBJECT_ROUTINE" | "OBJECT_AGGREGATE":
+            return altered_routine(ddl, target["ObjectWithArgs"], kind, "ALTER EXTENSION with")
+        case "OBJECT_OPERATOR":
+            return altered_operator(ddl, target["ObjectWithArgs"])[1]
+        case "OBJECT_CAST":
+            return altered_cast(ddl, target)
+        case "OBJECT_SCHEMA":
+            return ddl.catalog.schema_for_lookup(target["String"]["sval"], ddl.search_path)
+    raise unsupported(f"ALTER EXTENSION ... ADD or DROP {names.sql_words(kind)}")
+
+
+async def _locked(ddl: Ddl, found: object) -> Member:
+    """One of the user's objects, which nobody else can drop or add to an extension any more."""
+    if not isinstance(found, Member) or (oid_of(found) < FIRST_USER_OID and oid_of(found) != PUBLIC_SCHEMA):
+        raise unsupported("ALTER EXTENSION with a built-in object")
+    stored: Descriptor
+    if isinstance(found, Operator | Cast):
+        stored = next(one for one in ddl.catalog.routines.called() if found.oid in members.objects_in(one))
+    else:
+        stored = found
+        if ddl.ctx.access is not None:
+            ownership.require_owner(ddl.ctx.access, found)
+    await ddl.acquire(ddl.change(stored), TableLockMode.SHARE_UPDATE_EXCLUSIVE, stored.name)
+    if ddl.current(ddl.change(stored)) != stored:
+        raise OutdatedError
+    return found
+
+
+# ---- SET SCHEMA ----------------------------------------------------------------------------------
+
+
+async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
+    """ALTER EXTENSION ... SET SCHEMA. Raises: 0A000 unless it is relocatable, 55000, 42501, and for a taken name."""
+    extension = await altered_extension(ddl, name, TableLockMode.ACCESS_EXCLUSIVE)
+    old = ddl.catalog.schema_by_id(extension.schema_id)
+    assert old is not None, "an extension's schema exists while the extension does"
+    schema = ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
+    if schema.id == old.id:
+        return
+    _check_move(ddl, extension, schema)
+    moved = {oid_of(one): one for one in await locked_members(ddl, extension) if not isinstance(one, Schema | Cast)}
+    for member in list(moved.values()):
+        if member.schema_id != old.id:
+            detail = f'{describe_member(ddl, member)} is not in the extension\'s schema "{old.name}"'
+            raise QueryError(f'extension "{name}" does not support SET SCHEMA', "0A000", detail=detail)
+        _check_free(ddl, member, schema)
+        if isinstance(member, Table):
+            moved.update((one.id, one) for one in ddl.catalog.sequences_of(member))
+    views = await DependentViews.of(ddl, word=old.name)
+    others = [one for one in moved.values() if isinstance(one, Described) and not isinstance(one, StoredRelation)]
+    await ddl.put(replace(extension, schema_id=schema.id))
+    await ddl.put(*(replace(one, schema_id=schema.id, version=one.version + 1) for one in others))
+    for routine in ddl.catalog.routines.called():
+        operators = tuple(replace(one, schema_id=schema.id) if one.oid in moved else one for one in routine.operators)
+        if operators != routine.operators:
+            with ddl.permitted():  # an operator is stored with its function, which may be another role's
+                await ddl.revise(routine, operators=operators)
+    await views.renew(ddl)
+    for oid in [oid for oid, one in moved.items() if isinstance(one, StoredRelation)]:
+        views = await DependentViews.of(ddl, oid)
+        await ddl.revise(ddl.catalog.relations_by_id[oid], schema_id=schema.id)
+        await views.renew(ddl)
+
+
+def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
+    name = extension.name
+    if ddl.ctx.access is not None and extension.from_files:
+        ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
+    if schema.id in extension.members:
+        message = f'cannot move extension "{name}" into schema "{schema.name}"'
+        raise QueryError(f"{message} because the extension contains the schema", "55000")
+    if not extension.is_relocatable:
+        raise QueryError(f'extension "{name}" does not support SET SCHEMA', "0A000")
+    if schema.temporary_session or schema.name in SYSTEM_SCHEMAS:
+        raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
+    for other in ddl.catalog.extensions:
+        if name in other.no_relocate and name in other.requires:
+            message = f'cannot SET SCHEMA of extension "{name}" because other extensions prevent it'
+            raise QueryError(message, "0A000", detail=f'Extension "{other.name}" names it in no_relocate.')
+
+
+def _check_free(ddl: Ddl, member: Member, schema: Schema) -> None:
+    """Refuse the clashes of names that `Ddl.apply` does not see."""
+    if isinstance(member, StoredRelation):
+        if ddl.catalog.relation_in(schema, member.name) is not None:
+            raise QueryError(f'relation "{member.name}" already exists in schema "{schema.name}"', "42P07")
+        ddl.ensure_no_type(schema, member.name)
+    elif isinstance(member, UserType) and is_taken(ddl, schema, member.name):
+        raise QueryError(f'type "{member.name}" already exists in schema "{schema.name}"', "42710")
+    elif isinstance(member, Operator):
+        for _, other in ddl.catalog.routines.operators(member.name):
+            if (other.schema_id, other.left, other.right) == (schema.id, member.left, member.right):
+                raise QueryError(f'operator {member.name} already exists in schema "{schema.name}"', "42723")

@@ -1,0 +1,45 @@
+"""Only an extension's own script may drop its members, and that script may take over no other object."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Schema
+from shardforge.sql.catalog.routine_parts import Cast, Operator
+from shardforge.sql.catalog.typenames import cast_name
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.drop.dependencies import describe, describe_operator
+from shardforge.sql.extensions.members import Member, extension_with
+
+
+def describe_member(ddl: Ddl, member: Member) -> str:
+    """The object as messages name it."""
+    if isinstance(member, Operator):
+        return describe_operator(ddl.catalog, member, ddl.search_path)
+    if isinstance(member, Cast):
+        return cast_name(ddl.catalog, (member.source, member.target), ddl.search_path)
+    return f"schema {member.name}" if isinstance(member, Schema) else describe(ddl, member)
+
+
+def check_droppable(ddl: Ddl, objects: Iterable[object], dropped: Iterable[int] = ()) -> None:
+    """Raises: 2BP01 if one of the objects is a member of an extension that is not among the `dropped`."""
+    free = {ddl.ctx.installing, *dropped}
+    for found in objects:
+        if isinstance(found, Member) and (holder := extension_with(ddl.catalog, found)) and holder.id not in free:
+            raise QueryError(
+                f"cannot drop {describe_member(ddl, found)} because extension {holder.name} requires it",
+                "2BP01",
+                hint=f"You can drop extension {holder.name} instead.",
+            )
+
+
+def check_reusable(ddl: Ddl, found: object) -> None:
+    """Raises: 55000 if OR REPLACE or IF NOT EXISTS in a script meets an object that any user could have put there."""
+    extension = ddl.catalog.extensions.get(ddl.ctx.installing)
+    if extension is not None and isinstance(found, Member) and extension_with(ddl.catalog, found) is not extension:
+        raise QueryError(
+            f'{describe_member(ddl, found)} is not a member of extension "{extension.name}"',
+            "55000",
+            detail="In the script of an extension, OR REPLACE and IF NOT EXISTS accept only its own members.",
+        )

@@ -1,0 +1,156 @@
+"""The members of installed extensions, and how they follow the changes of a catalog. PURE.
+
+An extension lists the oids of its members. The views and domains of a built-in one name it instead, because nodes of
+every release read that form. Objects with fixed oids are not stored, and `pgdata` knows whose they are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from operator import attrgetter
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
+    Domain,
+    Extension,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    UserType,
+    View,
+)
+from shardforge.sql.catalog.extensions import InitialPrivileges
+from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.named_objects import Collation, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.routine_parts import Cast, Operator
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Descriptor, StoredRelation
+
+_Granted: TypeAlias = Table | View | Sequence | UserType | Routine | Schema
+Described: TypeAlias = _Granted | Collation | SearchConfiguration | SearchDictionary
+"""The members that have a descriptor. The others are stored with their functions."""
+Member: TypeAlias = Described | Operator | Cast
+
+
+def oid_of(member: Member) -> int:
+    """The oid of an object of any kind."""
+    return member.oid if isinstance(member, Operator | Cast) else member.id
+
+
+def objects_in(descriptor: Descriptor | None) -> dict[int, Member]:
+    """The objects in a descriptor that can be members, by their oids."""
+    if not isinstance(descriptor, Described):
+        return {}
+    if not isinstance(descriptor, Routine):
+        return {descriptor.id: descriptor}
+    found: list[Member] = [descriptor, *descriptor.operators, *descriptor.casts]
+    return {oid_of(one): one for one in found if oid_of(one) >= FIRST_USER_OID}
+
+
+def objects_by_oid(catalog: CatalogSnapshot, oids: Iterable[int]) -> dict[int, Member]:
+    """The objects that have these oids."""
+    parts = {oid: one for routine in catalog.routines.called() for oid, one in objects_in(routine).items()}
+    found = {
+        oid: catalog.routines.stored(oid)
+        or catalog.relations_by_id.get(oid)
+        or catalog.type_by_id(oid)
+        or catalog.objects.get(oid)
+        or catalog.schema_by_id(oid)
+        or parts.get(oid)
+        for oid in oids
+    }
+    return {oid: one for oid, one in found.items() if isinstance(one, Member)}
+
+
+def members_of(catalog: CatalogSnapshot, extension: Extension) -> list[Member]:
+    """All stored members of an extension."""
+    found = list(objects_by_oid(catalog, extension.members).values())
+    if not extension.from_files:
+        found += catalog.referring([extension.name], _named_by_relation)
+        found += catalog.types_referring([extension.name], _named_by_type)
+    return found
+
+
+def _named_by_relation(relation: StoredRelation) -> list[str]:
+    return [relation.extension] if isinstance(relation, View) and relation.extension else []
+
+
+def _named_by_type(found: UserType) -> list[str]:
+    return [found.extension] if isinstance(found, Domain) and found.extension else []
+
+
+def extension_with(catalog: CatalogSnapshot, member: Member) -> Extension | None:
+    """The extension of which an object is a member."""
+    if isinstance(member, View | Domain) and member.extension:
+        return catalog.extensions.named(member.extension)
+    oid = oid_of(member)
+    return next((extension for extension in catalog.extensions if oid in extension.members), None)
+
+
+def is_temporary(catalog: CatalogSnapshot, member: Member) -> bool:
+    """Whether an object ends with its session."""
+    if isinstance(member, Cast):
+        return False
+    schema = member if isinstance(member, Schema) else catalog.schema_by_id(member.schema_id)
+    return schema is not None and bool(schema.temporary_session)
+
+
+def marked(descriptor: Descriptor | None, built_in: Extension) -> Descriptor | None:
+    """What a built-in extension's script has made, as its member."""
+    return replace(descriptor, extension=built_in.name) if isinstance(descriptor, View | Domain) else descriptor
+
+
+def names_any(extension: Extension, oids: set[int]) -> bool:
+    """Whether an extension has one of these objects, or has granted something on it."""
+    return not (oids.isdisjoint(extension.members) and oids.isdisjoint(map(attrgetter("oid"), extension.privileges)))
+
+
+def without(extension: Extension, oids: set[int]) -> Extension:
+    """The extension without all that it knows of some objects."""
+    return replace(
+        extension,
+        members=tuple(oid for oid in extension.members if oid not in oids),
+        dumped=tuple(item for item in extension.dumped if item[0] not in oids),
+        privileges=tuple(one for one in extension.privileges if one.oid not in oids),
+    )
+
+
+def with_member(extension: Extension, member: Member) -> Extension:
+    """The extension with an existing object, whose present privileges become its initial ones."""
+    return _with_grants(replace(extension, members=(*extension.members, oid_of(member))), None, member)
+
+
+def after_step(
+    catalog: CatalogSnapshot, extension: Extension, old: Descriptor | None, new: Descriptor | None
+) -> Extension:
+    """The extension after its script has made or changed an object."""
+    known = objects_in(old)
+    if made := [oid for oid, one in objects_in(new).items() if oid not in known and not _is_internal(catalog, one)]:
+        return replace(extension, members=(*extension.members, *made))
+    if isinstance(old, _Granted) and isinstance(new, _Granted) and old.owner == new.owner:
+        return _with_grants(extension, old, new)
+    return extension
+
+
+def _is_internal(catalog: CatalogSnapshot, member: Member) -> bool:
+    """Whether the system has made a table for itself, as it does for the first large object."""
+    return isinstance(member, Table) and catalog.qualified_name(member)[0] in SYSTEM_SCHEMAS
+
+
+def _with_grants(extension: Extension, old: Member | None, new: Member) -> Extension:
+    before, after, oid = _access_lists(old), _access_lists(new), oid_of(new)
+    changed = {column for column in before | after if before.get(column) != after.get(column)}
+    if not changed:
+        return extension
+    kept = (one for one in extension.privileges if one.oid != oid or one.column not in changed)
+    noted = (InitialPrivileges(oid, column, acl) for column, acl in after.items() if column in changed)
+    return replace(extension, privileges=(*kept, *noted))
+
+
+def _access_lists(member: Member | None) -> dict[int, tuple[Grant, ...]]:
+    """The lists of an object by their columns; 0 is the object itself."""
+    own = {0: member.acl} if isinstance(member, _Granted) and member.acl is not None else {}
+    return own | member.column_acls if isinstance(member, Table | View) else own

@@ -1,0 +1,1 @@
+CREATE TABLE half (); DO $$ BEGIN COMMIT; END $$;

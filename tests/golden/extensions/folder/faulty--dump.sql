@@ -1,0 +1,1 @@
+SELECT pg_extension_config_dump('pg_class', '');

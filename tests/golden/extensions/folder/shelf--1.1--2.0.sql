@@ -1,0 +1,3 @@
+CREATE TABLE reader (name citext);
+ALTER EXTENSION shelf DROP VIEW titles;
+DO $$ BEGIN RAISE WARNING 'titles is yours now'; END $$;

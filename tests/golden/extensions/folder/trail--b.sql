@@ -1,0 +1,1 @@
+CREATE TABLE trail AS SELECT 'b' AS way;

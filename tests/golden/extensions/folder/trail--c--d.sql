@@ -1,0 +1,1 @@
+UPDATE trail SET way = way || 'd';
