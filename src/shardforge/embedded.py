@@ -38,14 +38,15 @@ def open_database(
 class EmbeddedClient(Client):
     """A client of a node that runs on a thread of this process, until `close`. `directory` None: in memory."""
 
-    def __init__(self, directory: Path | None, user: str, database: str) -> None:
+    def __init__(self, directory: Path | None, user: str, database: str, extensions: Path | None = None) -> None:
         config = Config()
         cluster = replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(directory or ""))
         storage = config.storage if directory else replace(config.storage, engine="memory")
         monitoring = replace(config.monitoring, log_level="warning")  # its log goes to the user's terminal too
         self._node: Future[Node] = Future()
         self._end: Callable[[], object] = lambda: None
-        config = replace(config, cluster=cluster, storage=storage, monitoring=monitoring)
+        sql = replace(config.sql, extension_directory=str(extensions or ""))
+        config = replace(config, cluster=cluster, sql=sql, storage=storage, monitoring=monitoring)
         # The timers of uvloop do not read Python's clocks, which tests freeze.
         self._thread = threading.Thread(target=uvloop.run, args=(self._run(config),), name="shardforge", daemon=True)
         self._thread.start()

@@ -38,6 +38,9 @@ def migrate(
     data_only: Annotated[bool, typer.Option("--data-only", help="The roles and empty tables are here.")] = False,
     skip_errors: Annotated[bool, typer.Option("--skip-errors", help="Leave behind what cannot be made.")] = False,
     pg_dump: Annotated[Path | None, typer.Option(exists=True, help="A pg_dump as new as the source.")] = None,
+    extension_directory: Annotated[
+        Path | None, typer.Option(exists=True, file_okay=False, help="For --check: the files of extensions.")
+    ] = None,
     reverse_dsn: Annotated[str | None, typer.Option(help="How the source connects here, if not as you do.")] = None,
     rehearse: rehearsal.Logs = None,
     as_json: rehearsal.AsJson = False,
@@ -53,6 +56,8 @@ def migrate(
 
     if sum((check, finish, back, bool(rehearse))) > 1 or (reverse and (back or rehearse)):
         raise typer.BadParameter("give one step at a time; --reverse goes with --check or --finish, or alone")
+    if extension_directory and not check:
+        raise typer.BadParameter("--extension-directory goes only with --check; a move uses the files of the node")
     if as_json and not rehearse:
         raise typer.BadParameter("--json goes only with --rehearse")
     if copy_again and (check or rehearse or (reverse and not finish)):
@@ -67,7 +72,13 @@ def migrate(
             again = Selection.named(old, [], copy_again or []).relations
             steps = Steps(old, remote.dsn(dsn), name, left_out, again, reverse_dsn, skip_errors)
             if check:
-                steps.check(pg_dump, has_cluster=bool(remote.host or dsn), reverse=reverse, data_only=data_only)
+                steps.check(
+                    pg_dump,
+                    extension_directory,
+                    has_cluster=bool(remote.host or dsn),
+                    reverse=reverse,
+                    data_only=data_only,
+                )
             elif rehearse:
                 with closing(steps.target()) as new:
                     rehearsal.run(old, new, rehearse, samples, query_timeout, as_json=as_json)

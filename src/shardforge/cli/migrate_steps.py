@@ -41,7 +41,9 @@ class Steps:
         with closing(self.target()) as target:
             yield Sides(self.source, target, typer.echo, self.left_out, skip_errors=self.skip_errors)
 
-    def check(self, pg_dump: Path | None, *, has_cluster: bool, reverse: bool, data_only: bool) -> None:
+    def check(
+        self, pg_dump: Path | None, extensions: Path | None, *, has_cluster: bool, reverse: bool, data_only: bool
+    ) -> None:
         """The exit code is 1 if something blocks a move."""
         from shardforge.embedded import EmbeddedClient  # it loads the whole server
 
@@ -55,7 +57,7 @@ class Steps:
                 if not database.exists(cluster, name):
                     dsn = make_conninfo(dsn, dbname=cluster.connection.info.dbname)
             trial.try_way_back(dsn, needed=reverse)
-            node = open_ones.enter_context(EmbeddedClient(None, "shardforge", ""))
+            node = open_ones.enter_context(EmbeddedClient(None, "shardforge", "", extensions))
             scratch = open_ones.enter_context(closing(Server("the trial", node.dsn)))
             trial.try_definitions(scratch, cluster, pg_dump, skips=self.skip_errors or data_only)
         for line in findings.lines(trial.found):

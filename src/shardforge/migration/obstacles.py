@@ -11,7 +11,7 @@ from shardforge.migration.findings import Finding, listed
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Server, reason_of
 from shardforge.migration.source_changes import PLUGIN
-from shardforge.migration.tables import RELATIONS, Table, relations_of
+from shardforge.migration.tables import RELATIONS, UNDUMPED, Table, relations_of
 from shardforge.migration.way_back import REVERSE
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.moves import MOVE
@@ -120,6 +120,9 @@ def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> 
         elif filtered:
             yield Finding(what, f"row security hides rows from the user. {other}", f"ALTER ROLE {user} BYPASSRLS")
     yield from of_identities(tables.values())
+    for (name,) in source.rows(f"SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND oid IN ({UNDUMPED})"):
+        why = "its rows do not move, because its extension has not marked it for dumps"
+        yield Finding(f"table {name}", why, blocks=False)
     if count := source.value("SELECT count(*) FROM pg_largeobject_metadata"):
         yield Finding(f"{count} large objects", "they do not move: dump and restore them at the switch", blocks=False)
 

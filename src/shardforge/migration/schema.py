@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +18,8 @@ from shardforge.migration import database, roles
 from shardforge.migration.findings import Definition, Finding
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Connection, Server, reason_of
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.quoting import quote_literal
 
 _HEADING: Final = re.compile(r"^--\n-- Name: (.*); Type: ([A-Z ]+); Schema: (.*); Owner: .*\n--\n", re.MULTILINE)
 _END: Final = "--\n-- PostgreSQL database dump complete"
@@ -29,7 +32,7 @@ def definitions(source: Server, target: Server, pg_dump: Path | None, selection:
     return [
         *database.server_settings(source, target),  # the version decides what a GRANT means
         *roles.definitions(source, known),
-        *_objects(source, pg_dump, selection),
+        *_with_versions(source, target, _objects(source, pg_dump, selection)),
         *database.rights(source, target),
         *database.own_settings(source, target, known),
     ]
@@ -46,8 +49,23 @@ def define(connection: Connection, wanted: list[Definition]) -> list[Finding]:
             if connection.closed:
                 raise
             why = reason_of(error) if needed else f"it stays behind: {reason_of(error)}"
+            if what.startswith("extension ") and why.endswith("is not available"):
+                why += ". For one in plain SQL, set sql.extension_directory, and give --check --extension-directory"
             failures.append(Finding(what, why, blocks=needed))
     return failures
+
+
+def _with_versions(source: Server, target: Server, objects: list[Definition]) -> Iterator[Definition]:
+    """Give extensions the source's versions, which pg_dump leaves out. One whose rows move must have it."""
+    available = target.rows("SELECT name, version FROM pg_available_extension_versions")
+    clauses = {
+        f"extension {name}": f" WITH VERSION {quote_literal(version)} SCHEMA "
+        for name, version, has_rows in source.rows("SELECT extname, extversion, extconfig <> '{}' FROM pg_extension")
+        if has_rows or ((name, version) in available and name not in pgdata.extensions())
+    }
+    for one in objects:
+        clause = clauses.get(one.what)
+        yield one if clause is None else one._replace(statements=one.statements.replace(" WITH SCHEMA ", clause, 1))
 
 
 def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list[Definition]:

@@ -10,12 +10,16 @@ from shardforge.migration.servers import Server
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication.moves import INSERTS, MOVE
 
+UNDUMPED: Final = """
+    SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid
+    WHERE classid = 'pg_class'::regclass AND deptype = 'e' AND (objid = ANY (extconfig)) IS NOT TRUE"""
+"""The members of extensions whose contents only their scripts make."""
 RELATIONS: Final = (
     "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace"
     f" WHERE n.nspname !~ '^pg_' AND n.nspname NOT IN ('information_schema', '{MOVE}')"
-    " AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')"
+    f" AND c.oid NOT IN ({UNDUMPED})"
 )
-"""The relations of users, as the end of a query."""
+"""The relations with the data of users, as the end of a query."""
 SENDS_GENERATED_SINCE: Final = 18
 _TABLES: Final = f"""
     SELECT c.oid, nspname, relname, relfilenode, relpersistence = 'p', relreplident, relhasrules

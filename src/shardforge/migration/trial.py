@@ -62,6 +62,7 @@ class Trial:
                     converted = "count(convert_to(ROW(t.*)::text, 'UTF8'))"
                     source.connection.execute(f"SELECT {converted} FROM ONLY {table.name} t".encode())
                 with trial.connection.transaction(force_rollback=True):
+                    rows.empty(trial.connection, table)  # the script of an extension may have filled it
                     rows.copy(source.connection, trial.connection, table, f"LIMIT {SAMPLE_ROWS}")
             except psycopg.Error as error:
                 why = f"its rows cannot be copied: {reason_of(error)}"
